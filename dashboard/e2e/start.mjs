@@ -10,6 +10,7 @@ import { busiest, waiting } from "./inside.mjs";
 import { limits } from "./limits.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
 import { configure, folder, node, password, run, printLogs } from "./nodes.mjs";
+import { people } from "./people.mjs";
 import { budget } from "./budget.mjs";
 import { regions } from "./regions.mjs";
 import { sinks } from "./sinks.mjs";
@@ -24,7 +25,7 @@ import { traces } from "./traces.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** The scenarios. Each depends only on `firstLogin` and `setUpLink`, so `--only` can select any of them. */
-const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown };
+const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, people, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

@@ -6,7 +6,7 @@ import { online, retryNow } from "./api/client";
 import { lang, t, word, type Key } from "./i18n";
 import { page, whenFree, type PlainPage } from "./router";
 import { at } from "./root";
-import { endSession, expired, passwordDialog, session } from "./state/session";
+import { endSession, expired, passwordDialog, session, visit } from "./state/session";
 import { about, cluster, useCluster } from "./state/cluster";
 import { dismiss, toasts } from "./state/toasts";
 import { Button } from "./ui/controls";
@@ -144,8 +144,8 @@ export function App() {
   }
   return (
     <>
-      {/* Keep the page mounted behind the login form, so that an expired login does not lose unsaved input. */}
-      <div class="frame" inert={!somebody}>
+      {/* Keep the page mounted but invisible, so that the same user does not lose unsaved input with a login. */}
+      <div key={visit.value} class="frame" inert={!somebody}>
         <Frame />
       </div>
       {somebody ? null : (
@@ -153,7 +153,7 @@ export function App() {
           <Login />
         </div>
       )}
-      <PasswordDialog />
+      <PasswordDialog key={`password ${visit.value}`} />
       <Confirmation />
       <Toasts />
       <span id="why-denied" hidden>

@@ -137,10 +137,10 @@ export const access = {
   saveRuleSet: (owner: Owner, rules: Rule[]) => (rules.length === 0 ? remove(setOf(owner)) : (owner.scope === "all" ? post : put)(setOf(owner), { rules })),
   check: (query: Record<string, string>) => call<Decision>("/authorization/check", { query }),
 
-  audit: async (o: Call) => {
+  audit: async (reads: boolean | undefined, o: Call) => {
     let missing: string[] = [];
     const onHeaders = (headers: Headers) => (missing = unreachableOf(headers));
-    const entries = await call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 }, onHeaders });
+    const entries = await call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000, reads }, onHeaders });
     return { entries, missing };
   },
 };

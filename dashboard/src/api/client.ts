@@ -4,7 +4,7 @@
  */
 import { signal } from "@preact/signals";
 import { at } from "../root";
-import { expireSession, session } from "../state/session";
+import { expireSession, learnRole, session, visit } from "../state/session";
 
 export const BASE = at("/api/v5");
 
@@ -38,8 +38,11 @@ export const retryTick = signal(0);
 
 /** Timeout of each request. The server's longest wait is 10 s, for a connection test. */
 const TIMEOUT_MS = 15_000;
-/** Timeout of a download, which may be large and wait for a silent node. */
-const DOWNLOAD_TIMEOUT_MS = 120_000;
+/** Timeout of a download or upload, which may be large and wait for a silent node. */
+const FILE_TIMEOUT_MS = 120_000;
+
+/** The header with the caller's present role. */
+const ROLE = "x-spanmq-role";
 
 interface Options {
   method?: "GET" | "POST" | "PUT" | "DELETE";
@@ -63,12 +66,22 @@ export function urlOf(path: string, query?: Options["query"]): string {
   return BASE + path + (text ? `?${text}` : "");
 }
 
-export async function call<T>(path: string, options: Options = {}): Promise<T> {
+/**
+ * Sends a request. If the page passes to another person meanwhile, the promise never settles, so that no result is
+ * shown to them and no further step runs with their token.
+ */
+export function call<T>(path: string, options: Options = {}): Promise<T> {
+  const asker = visit.peek();
+  return send<T>(path, options).finally(() => (options.anonymous || visit.peek() === asker ? undefined : new Promise(() => undefined)));
+}
+
+async function send<T>(path: string, options: Options): Promise<T> {
   const headers: Record<string, string> = { accept: "application/json", ...options.headers };
   const token = session.value?.token;
   if (token && !options.anonymous) headers["authorization"] = `Bearer ${token}`;
-  if (options.body !== undefined) headers["content-type"] = "application/json";
-  const limit = AbortSignal.timeout(options.file ? DOWNLOAD_TIMEOUT_MS : TIMEOUT_MS);
+  const form = options.body instanceof FormData ? options.body : null;
+  if (options.body !== undefined && !form) headers["content-type"] = "application/json";
+  const limit = AbortSignal.timeout(options.file || form ? FILE_TIMEOUT_MS : TIMEOUT_MS);
   let response: Response;
   let text = "";
   let file: Blob | undefined;
@@ -76,7 +89,7 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
     response = await fetch(urlOf(path, options.query), {
       method: options.method ?? "GET",
       headers,
-      body: options.body === undefined ? null : JSON.stringify(options.body),
+      body: form || options.body === undefined ? form : JSON.stringify(options.body),
       credentials: "omit",
       cache: "no-store",
       redirect: "error",
@@ -96,6 +109,7 @@ export async function call<T>(path: string, options: Options = {}): Promise<T> {
     throw new Unreachable(`HTTP ${response.status}`);
   }
   online.value = true;
+  learnRole(token, response.headers.get(ROLE));
   options.onHeaders?.(response.headers);
   const body = file ?? parse(text);
   if (response.ok) return body as T;
@@ -152,6 +166,7 @@ export async function stream(path: string, signal: AbortSignal, body?: unknown):
     redirect: "error",
     signal,
   });
+  learnRole(token, response.headers.get(ROLE));
   if (!response.ok || !response.body) {
     const text = await response.text();
     throw refusalOf(response, parse(text), text);

@@ -74,7 +74,7 @@ export const api = {
   linkMetrics: (name: string, o: Call = {}) => call<MetricsReport>(`${link(name)}/metrics`, o),
   resetLinkMetrics: (name: string) => call<void>(`${link(name)}/metrics/reset`, { method: "PUT" }),
   linkEvents: (name: string, o: Call = {}) => call<LinkEvent[]>(`${link(name)}/events`, o),
-  stuck: (name: string, o: Call = {}) => call<StuckList>(`${link(name)}/stuck`, o),
+  stuck: (name: string, payloads: boolean, o: Call = {}) => call<StuckList>(`${link(name)}/stuck`, { ...o, query: { payloads } }),
   discardStuck: (name: string, id: string) => call<unknown>(`${link(name)}/stuck/${id}`, { method: "DELETE", query: { all: true } }),
   linkRoutes: (name: string, query: { page: number; limit: number; filter?: string | undefined }, o: Call = {}) =>
     call<LinkRoutes>(`${link(name)}/routes`, { ...o, query }),

@@ -217,8 +217,8 @@ export const enAdmin = {
   "cause.no_match": "No rule matches, so the default applies.",
   "cause.malformed": "The topic is not valid.",
 
-  "audit.lead": "The last 1,000 logins, changes and failed attempts. Passwords and payloads are never recorded.",
-  "audit.all": "All results",
+  "audit.lead": "The last 1,000 logins, changes, reads of payloads and failed attempts. Passwords and payloads are never recorded.",
+  "audit.all": "All records",
   "audit.result": "Result",
   "audit.search": "User, address or request",
   "audit.none": "No matching records.",

@@ -4,6 +4,7 @@ import { enBudget } from "./en-budget";
 import { enInside } from "./en-inside";
 import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
+import { enPeople } from "./en-people";
 import { enRegion } from "./en-region";
 import { enSites } from "./en-sites";
 import { enTrace } from "./en-trace";
@@ -12,6 +13,7 @@ export const en = {
   ...enAdmin,
   ...enBudget,
   ...enInside,
+  ...enPeople,
   ...enRegion,
   ...enSink,
   ...enLimits,
@@ -99,7 +101,7 @@ export const en = {
   "password.hide": "Hide password",
   "password.change": "Change my password",
   "password.lead": "You will be logged out of other browsers.",
-  "password.generated": "This password was generated at first start and may appear in a log. Choose your own.",
+  "password.generated": "This password was generated at first start or set by an administrator, so others may know it. Choose your own.",
   "password.later": "Later",
   "password.old": "Current password",
   "password.new": "New password",

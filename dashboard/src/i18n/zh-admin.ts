@@ -219,8 +219,8 @@ export const zhAdmin: Record<keyof typeof enAdmin, string> = {
   "cause.no_match": "没有匹配的规则，按默认设置处理。",
   "cause.malformed": "主题无效。",
 
-  "audit.lead": "最近 1000 次登录、更改及失败的尝试，不记录密码和消息内容。",
-  "audit.all": "全部结果",
+  "audit.lead": "最近 1000 次登录、更改、消息内容读取及失败的尝试，不记录密码和消息内容。",
+  "audit.all": "全部记录",
   "audit.result": "结果",
   "audit.search": "用户、地址或请求",
   "audit.none": "没有匹配的记录。",

@@ -5,6 +5,7 @@ import { zhBudget } from "./zh-budget";
 import { zhInside } from "./zh-inside";
 import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
+import { zhPeople } from "./zh-people";
 import { zhRegion } from "./zh-region";
 import { zhSites } from "./zh-sites";
 import { zhTrace } from "./zh-trace";
@@ -13,6 +14,7 @@ export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
   ...zhBudget,
   ...zhInside,
+  ...zhPeople,
   ...zhRegion,
   ...zhSink,
   ...zhLimits,
@@ -100,7 +102,7 @@ export const zh: Record<keyof typeof en, string> = {
   "password.hide": "隐藏密码",
   "password.change": "修改密码",
   "password.lead": "修改后，其他浏览器中的登录将失效。",
-  "password.generated": "当前密码是首次启动时自动生成的，可能留在日志中，请设置新密码。",
+  "password.generated": "当前密码是首次启动时生成或由管理员设置的，他人可能知道，请设置新密码。",
   "password.later": "稍后再说",
   "password.old": "当前密码",
   "password.new": "新密码",

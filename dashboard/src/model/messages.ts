@@ -13,7 +13,7 @@ export function topicProblem(text: string, kind: "name" | "filter"): Key | undef
 }
 
 /** Maximum number of payload bytes displayed. */
-const SHOWN_MAX = 65_536;
+export const SHOWN_MAX = 65_536;
 
 /** Decodes a payload as text if it is printable UTF-8, or else as hex. `size` is its length before truncation. */
 export function readable(base64: string, size: number): { text: string; hex: boolean; shown: number } {

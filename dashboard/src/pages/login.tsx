@@ -1,4 +1,4 @@
-/** The login form. After a login has expired, it is shown on top of the current page, which keeps its state. */
+/** The login form. After a login has expired, it replaces the current page, which keeps its state for the same user. */
 import { useEffect, useRef, useState } from "preact/hooks";
 import { access } from "../api/access";
 import { Refusal, Unreachable } from "../api/client";

@@ -7,18 +7,16 @@ import { evenPage } from "../model/even-pages";
 import { topicProblem } from "../model/messages";
 import { everywhere } from "../model/statistics";
 import { showBytes } from "../model/units";
-import { usePoll } from "../state/poll";
 import { DeleteButton } from "../ui/attempt";
-import { Cut, Facts, Failure, When } from "../ui/blocks";
-import { Button, Skeleton } from "../ui/controls";
-import { Dialog } from "../ui/dialog";
-import { Payload } from "../ui/payload";
+import { Cut, When } from "../ui/blocks";
+import { Button } from "../ui/controls";
 import { usePages, type Column } from "../ui/virtual";
 import { ListPage, useListSearch, useTotal } from "./list-page";
+import { RetainedMessage } from "./retained-message";
 
 export function RetainedMessages() {
   const search = useListSearch();
-  const [open, setOpen] = useState<string>();
+  const [open, setOpen] = useState<Retained>();
   const topic = search.settled || "#";
   const problem = topicProblem(topic, "filter");
   const total = useTotal((rows) => everywhere(rows, "retained_messages"));
@@ -28,7 +26,7 @@ export function RetainedMessages() {
   }, topic);
   const actions = (row: Retained) => (
     <>
-      <Button small kind="quiet" label={`${t("view")} ${row.topic}`} onClick={() => setOpen(row.topic)}>
+      <Button small kind="quiet" label={`${t("view")} ${row.topic}`} onClick={() => setOpen(row)}>
         {t("view")}
       </Button>
       <DeleteButton name={row.topic} question="retained.delete" remove={api.deleteRetained} done={rows.refresh} />
@@ -57,30 +55,7 @@ export function RetainedMessages() {
         rowKey={(row) => row.topic}
         phoneRowHeight={48}
       />
-      {open === undefined ? null : <Message topic={open} onClose={() => setOpen(undefined)} />}
+      {open === undefined ? null : <RetainedMessage row={open} onClose={() => setOpen(undefined)} />}
     </>
-  );
-}
-
-function Message({ topic, onClose }: { topic: string; onClose: () => void }) {
-  const { value, error, loading } = usePoll((signal) => api.retainedMessage(topic, { signal }), 0, [topic]);
-  return (
-    <Dialog title={topic} onClose={onClose} wide>
-      <Failure error={error} />
-      {loading ? <Skeleton /> : null}
-      {value ? (
-        <>
-          <Facts
-            items={[
-              [t("retained.from"), value.from_clientid],
-              [t("time"), <When at={value.publish_at} />],
-              ["QoS", value.qos],
-              [t("expires"), value.expiry_at ? <When at={value.expiry_at} /> : t("never")],
-            ]}
-          />
-          <Payload base64={value.payload ?? ""} size={value.payload_bytes} />
-        </>
-      ) : null}
-    </Dialog>
   );
 }

@@ -1,7 +1,9 @@
 /** The login session, shared by all tabs of this browser. The server expires idle logins. */
-import { computed, signal } from "@preact/signals";
+import { batch, computed, signal } from "@preact/signals";
 import type { LoginAnswer } from "../api/types";
+import { t, word } from "../i18n";
 import { root } from "../root";
+import { toast, toasts } from "./toasts";
 
 export interface Session {
   username: string;
@@ -40,33 +42,63 @@ export const mayWrite = computed(() => session.value?.role === "administrator");
 /** Why the change-password dialog is open, or `null` if it is closed. */
 export const passwordDialog = signal<"generated" | "wanted" | null>(null);
 
+/**
+ * Changes when the page passes to another person. All that the previous one has seen, typed or requested is tied to
+ * this number, and ends with it.
+ */
+export const visit = signal(0);
+/** The login that the page's content belongs to. It outlasts an expiry. */
+let owner = session.peek();
+
+/** Every change of the session passes through here. Only the same user with the same role gets an expired page back. */
+function adopt(next: Session | null, isExpired = false): void {
+  const isSame = next ? next.token === owner?.token || (next.username === owner?.username && next.role === owner.role) : isExpired;
+  batch(() => {
+    if (!isSame) {
+      visit.value += 1;
+      passwordDialog.value = null;
+    }
+    if (!isSame || !next) toasts.value = [];
+    owner = next ?? (isSame ? owner : null);
+    session.value = next;
+    expired.value = !next && owner !== null;
+  });
+}
+
 /** Applies logins and logouts of other tabs. An expired login stores "null", whereas a logout removes the key. */
 export function followOtherTabs(): void {
   addEventListener("storage", (event) => {
-    if (event.key !== KEY && event.key !== null) return;
-    const now = stored();
-    expired.value = event.newValue === "null" && (session.value !== null || expired.value);
-    session.value = now;
+    if (event.key === KEY || event.key === null) adopt(stored(), event.newValue === "null");
+  });
+  // A page that the Back button restores has missed those events.
+  addEventListener("pageshow", (event) => {
+    if (event.persisted) adopt(stored(), session.value === null);
   });
 }
 
 export function startSession(answer: LoginAnswer): void {
   const value = { username: answer.username, token: answer.token, role: answer.role };
-  passwordDialog.value = answer.password_generated ? "generated" : null;
   keep(value);
-  session.value = value;
-  expired.value = false;
+  adopt(value);
+  passwordDialog.value = answer.password_generated ? "generated" : null;
+}
+
+/** Applies the role that a response reports for `token`. */
+export function learnRole(token: string | undefined, role: string | null): void {
+  const now = session.peek();
+  if (!now || !role || now.token !== token || now.role === role) return;
+  if (stored()?.token === token) keep({ ...now, role });
+  adopt({ ...now, role });
+  toast("good", t("role.changed", { role: word("role", role) }));
 }
 
 export function expireSession(): void {
   // Clear the stored session only if it is this one; another tab may just have logged in again.
   if (stored()?.token === session.value?.token) keep(null);
-  expired.value = session.value !== null || expired.value;
-  session.value = null;
+  adopt(null, true);
 }
 
 export function endSession(): void {
   keep();
-  session.value = null;
-  expired.value = false;
+  adopt(null);
 }

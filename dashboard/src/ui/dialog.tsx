@@ -2,7 +2,7 @@
 import { signal } from "@preact/signals";
 import { useId, useLayoutEffect, useRef } from "preact/hooks";
 import { t } from "../i18n";
-import { session } from "../state/session";
+import { session, visit } from "../state/session";
 import { Button } from "./controls";
 import type { Children } from "./icons";
 
@@ -66,6 +66,8 @@ interface Question {
 }
 
 const question = signal<Question | null>(null);
+// Nobody answers a question that was put to someone else.
+visit.subscribe(() => question.peek()?.answer(false));
 
 export function confirm(title: string, text: string, yes: string, danger = false): Promise<boolean> {
   question.value?.answer(false);

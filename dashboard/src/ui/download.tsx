@@ -8,6 +8,12 @@ import { sayError } from "./say";
 /** The browser may read a file's URL some time after the click. */
 const URL_LIFETIME_MS = 60_000;
 
+export function saveFile(name: string, content: Blob): void {
+  const href = URL.createObjectURL(content);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), URL_LIFETIME_MS);
+}
+
 /** Saves the file at an API path. A plain hyperlink would not send the token. `onSaved` gets the silent nodes. */
 export function DownloadButton({ path, onSaved }: { path: string; onSaved?: (missing: string[]) => void }) {
   const [busy, setBusy] = useState(false);
@@ -15,9 +21,7 @@ export function DownloadButton({ path, onSaved }: { path: string; onSaved?: (mis
     setBusy(true);
     try {
       const { name, content, missing } = await download(path);
-      const href = URL.createObjectURL(content);
-      Object.assign(document.createElement("a"), { href, download: name }).click();
-      setTimeout(() => URL.revokeObjectURL(href), URL_LIFETIME_MS);
+      saveFile(name, content);
       onSaved?.(missing);
     } catch (error) {
       toast("bad", sayError(error));

@@ -24,13 +24,16 @@ function Request({ entry }: { entry: AuditEntry }) {
 }
 
 export function Audit() {
-  const polled = usePoll((signal) => access.audit({ signal }), 0, ["audit"]);
   const [search, setSearch] = useParam("search");
   const [result, setResult] = useParam("result");
+  const reads = { reads: true, changes: false }[result];
+  const polled = usePoll((signal) => access.audit(reads, { signal }), 0, ["audit", reads]);
   const found = (entry: AuditEntry) => [entry.source, entry.source_ip, request(entry), JSON.stringify(entry.body)].join("\n").toLowerCase().includes(search.trim().toLowerCase());
-  const rows = polled.value?.entries.filter((entry) => found(entry) && (result === "" || failed(entry)));
+  const rows = polled.value?.entries.filter((entry) => found(entry) && (result !== "failed" || failed(entry)));
   const results = [
     { value: "", text: t("audit.all") },
+    { value: "changes", text: t("audit.changes") },
+    { value: "reads", text: t("audit.reads") },
     { value: "failed", text: t("stats.failed") },
   ];
   return (

@@ -10,6 +10,7 @@ import { FormDialog, optionsOf } from "../../ui/form";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
+import { ImportButton } from "./import-users";
 import { RuleSetDialog } from "./rule-set";
 
 export function MqttUsers() {
@@ -49,7 +50,7 @@ export function MqttUsers() {
         title={t("menu.mqtt_users")}
         lead={t("mqtt_users.lead")}
         class="mqtt-users"
-        actions={create}
+        actions={[<ImportButton onImported={rows.refresh} />, create]}
         search={search}
         searchLabel={t("mqtt_users.search")}
         none={t("mqtt_users.none")}

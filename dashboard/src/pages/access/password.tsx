@@ -1,13 +1,17 @@
-/** The dialog for changing one's own password. The server ends all the user's logins, so the dialog logs in again. */
+/** The dialogs for changing one's own password and for resetting that of another user. */
 import { access } from "../../api/access";
 import { api } from "../../api/endpoints";
+import { people } from "../../api/people";
 import { t, type Key } from "../../i18n";
 import { expireSession, passwordDialog, session, startSession } from "../../state/session";
 import { toast } from "../../state/toasts";
-import { FormDialog } from "../../ui/form";
+import { FormDialog, type Spec } from "../../ui/form";
 
 export const passwordProblem = (text: string): Key | undefined => ([...text].length < 8 ? "password.short" : undefined);
 
+const AGAIN: Spec<"again"> = { name: "again", label: "password.again", kind: "new-password", required: true, check: (text, all) => (text === all["next"] ? undefined : "password.differs") };
+
+/** The server ends all the user's logins, so the dialog logs in again. */
 export function PasswordDialog() {
   const name = session.value?.username;
   if (!name || !passwordDialog.value) return null;
@@ -22,11 +26,27 @@ export function PasswordDialog() {
       fields={[
         { name: "old", label: "password.old", kind: "current-password", required: true },
         { name: "next", label: "password.new", hint: "password.hint", kind: "new-password", required: true, check: (text, all) => (text === all["old"] ? "password.same" : passwordProblem(text)) },
-        { name: "again", label: "password.again", kind: "new-password", required: true, check: (text, all) => (text === all["next"] ? undefined : "password.differs") },
+        AGAIN,
       ]}
       onSubmit={async ({ old, next }) => {
         await access.changePassword(name, old, next);
         await api.login(name, next).then(startSession, expireSession);
+        toast("good", t("password.changed"));
+      }}
+    />
+  );
+}
+
+export function ResetPassword({ name, onClose }: { name: string; onClose: () => void }) {
+  return (
+    <FormDialog
+      title={t("password.reset")}
+      lead={t("password.reset.lead", { name })}
+      submit={t("password.reset")}
+      onClose={onClose}
+      fields={[{ name: "next", label: "password.new", hint: "password.hint", kind: "new-password", required: true, check: passwordProblem }, AGAIN]}
+      onSubmit={async ({ next }) => {
+        await people.resetPassword(name, next);
         toast("good", t("password.changed"));
       }}
     />

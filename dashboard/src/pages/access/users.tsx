@@ -11,7 +11,7 @@ import { Button } from "../../ui/controls";
 import { FormDialog, optionsOf, type Spec } from "../../ui/form";
 import { Table } from "../../ui/table";
 import { Logins } from "./logins";
-import { passwordProblem } from "./password";
+import { passwordProblem, ResetPassword } from "./password";
 
 const NEW_USER: Spec<"username" | "password">[] = [
   { name: "username", label: "form.username", required: true, check: (text) => (/^[\w.@-]{1,64}$/.test(text) ? undefined : "users.name") },
@@ -21,10 +21,16 @@ const NEW_USER: Spec<"username" | "password">[] = [
 export function Users() {
   const polled = usePoll((signal) => access.users({ signal }), 10_000, ["users"]);
   const [open, setOpen] = useState<Partial<User>>();
+  const [reset, setReset] = useState<string>();
   const me = session.value?.username;
   const actions = (user: User) => (
     <div class="row-actions">
       <EditButton name={user.username} onClick={() => setOpen(user)} />
+      {user.username === me ? null : (
+        <Button small kind="quiet" writes label={`${t("password.reset")} ${user.username}`} onClick={() => setReset(user.username)}>
+          {t("password.reset")}
+        </Button>
+      )}
       {user.username === me ? null : <DeleteButton name={user.username} question="users.delete" remove={access.deleteUser} done={polled.refresh} />}
     </div>
   );
@@ -48,6 +54,7 @@ export function Users() {
           ]}
         />
       </Card>
+      {reset ? <ResetPassword name={reset} onClose={() => setReset(undefined)} /> : null}
       <Logins />
       {open ? (
         <FormDialog<keyof User | "password">

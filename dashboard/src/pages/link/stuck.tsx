@@ -1,10 +1,12 @@
 /** The messages that a link's remote does not accept, with buttons to retry or discard them. */
+import { useState } from "preact/hooks";
 import { api } from "../../api/endpoints";
 import type { StuckMessages } from "../../api/types";
 import { t } from "../../i18n";
 import { describe } from "../../i18n/reasons";
 import { showCount } from "../../model/units";
 import { usePoll } from "../../state/poll";
+import { mayWrite } from "../../state/session";
 import { attempt } from "../../ui/attempt";
 import { Card, Cut, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
@@ -14,9 +16,12 @@ import { Table } from "../../ui/table";
 const EVERY_MS = 3000;
 
 export function Stuck({ name, paused }: { name: string; paused: boolean }) {
-  const stuck = usePoll((signal) => api.stuck(name, { signal }), EVERY_MS, ["stuck", name]);
+  const [wanted, setWanted] = useState(false);
+  const payloads = wanted && mayWrite.value;
+  // Each read of payloads is audited, so they are not polled.
+  const stuck = usePoll((signal) => api.stuck(name, payloads, { signal }), payloads ? 0 : EVERY_MS, ["stuck", name, payloads]);
   const { data, total = 0 } = stuck.value ?? {};
-  if (data?.length === 0) return null;
+  if (data?.length === 0 && !payloads) return null;
   const discard = async (row: StuckMessages) => {
     const question = t("stuck.discard.text", { count: row.messages, client: row.clientid });
     if (!(await confirm(t("stuck.title"), question, t("stuck.discard"), true))) return;
@@ -28,12 +33,18 @@ export function Stuck({ name, paused }: { name: string; paused: boolean }) {
       {t("stuck.retry")}
     </Button>
   );
+  const reveal = mayWrite.value ? (
+    <Button small icon="eye" onClick={() => setWanted(!wanted)}>
+      {t(wanted ? "waiting.payloads.hide" : "waiting.payloads")}
+    </Button>
+  ) : null;
   return (
-    <Card title={t("stuck.title")} actions={retry} {...(data && total > data.length ? { note: t("stuck.more", { shown: data.length, total }) } : {})}>
+    <Card title={t("stuck.title")} actions={[reveal, retry]} {...(data && total > data.length ? { note: t("stuck.more", { shown: data.length, total }) } : {})}>
       <Table
         label={t("stuck.title")}
         rows={data}
         source={stuck}
+        none={t("waiting.none")}
         columns={[
           [t("stuck.publisher"), (row) => <Cut text={row.clientid} mono />],
           [

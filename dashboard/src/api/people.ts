@@ -1,0 +1,39 @@
+/** REST calls and types for importing MQTT users, resetting passwords and reading a retained message. */
+import { call } from "./client";
+import type { Retained } from "./types";
+
+export interface ImportPreview {
+  total: number;
+  added: number;
+  override: number;
+  skipped: number;
+  superusers: number;
+  failed: number;
+  errors: string[];
+  warnings: string[];
+  /** The number of users to store with each request. */
+  portion: number;
+}
+
+export interface MessageProperties {
+  payload_format_indicator?: number;
+  content_type?: string;
+  response_topic?: string;
+  /** Base64. */
+  correlation_data?: string;
+  user_properties: { name: string; value: string }[];
+}
+
+export type WholeRetained = Retained & { properties?: MessageProperties };
+
+function upload<T>(path: string, file: Blob, query = {}): Promise<T> {
+  const body = new FormData();
+  body.set("filename", file);
+  return call<T>(`/authentication/password_based:built_in_database/import_users${path}`, { method: "POST", body, query: { type: "auto", ...query } });
+}
+
+export const people = {
+  previewImport: (file: Blob) => upload<ImportPreview>("/preview", file),
+  importUsers: (file: Blob, skip: number, limit: number) => upload<{ success: number }>("", file, { skip, limit }),
+  resetPassword: (name: string, new_pwd: string) => call<void>(`/users/${encodeURIComponent(name)}/reset_pwd`, { method: "POST", body: { new_pwd } }),
+};

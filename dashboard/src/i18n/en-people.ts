@@ -1,0 +1,23 @@
+/** English texts about roles, payloads, password resets and the import of users. */
+export const enPeople = {
+  "role.changed": "Your role is now: {role}",
+  "payload.admins": "Only administrators can see payloads.",
+  "payload.form": "Show as",
+  "payload.text": "Text",
+  "payload.as_hex": "Hex",
+  "password.reset": "Reset password",
+  "password.reset.lead": "{name} will be logged out, and asked to replace this password.",
+  "audit.changes": "Changes and logins",
+  "audit.reads": "Reads",
+  "import": "Import",
+  "import.title": "Import MQTT users",
+  "import.file": "File",
+  "import.hint": "CSV or JSON with user_id, password (or password_hash and salt) and is_superuser.",
+  "import.added": "New users",
+  "import.override": "Existing users to replace",
+  "import.skipped": "Skipped copies from another cluster",
+  "import.superusers": "Superusers",
+  "import.failed": "Correct {count} {count:error/errors}, then choose the file again.",
+  "import.progress": "{done} of {total} imported",
+  "import.done": "{count} {count:user/users} imported",
+};
