@@ -184,7 +184,9 @@ impl Identity {
                 let stored = valid_key(shared, &key.key).filter(|it| it.key.secret == key.secret);
                 (stored.as_ref().map(|it| it.key.role), stored.map(|it| it.key))
             }
-            None => (logins::present_role(shared, &self.caller).filter(|it| *it == self.role), None),
+            None => {
+                (logins::present_role(shared, &self.caller).filter(|it| *it == self.role), None)
+            }
         };
         let present = role.map(|role| Self { caller: self.caller.clone(), role, key });
         present.is_some_and(|it| permit(&it, &Method::GET, path).is_ok())

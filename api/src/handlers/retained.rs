@@ -6,7 +6,8 @@ use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use spanmq_api_model::{
-    MessageProperties, UserProperty, Page, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
+    MessageProperties, Page, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
+    UserProperty,
 };
 use spanmq_clock::Instant;
 use spanmq_session::{Origin, Properties};

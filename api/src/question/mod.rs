@@ -278,7 +278,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Audit { limit, source, reads } => {
             let wanted = |entry: &spanmq_api_model::AuditEntry| {
                 source.as_ref().is_none_or(|source| *source == entry.source)
- && reads.is_none_or(|reads| reads == entry.is_read())
+                    && reads.is_none_or(|reads| reads == entry.is_read())
             };
             Reply::rows(&node.audit().newest(*limit, wanted))
         }

@@ -71,7 +71,8 @@ fn import_preview_lists_every_error_and_stores_nothing() {
 fn import_of_a_portion_is_audited_with_its_names_and_counts() {
     let rig = Rig::start();
     let admin = rig.admin();
-    let user = |name: &str| json!({ "user_id": name, "password": "planted", "is_superuser": name == "c" });
+    let user =
+        |name: &str| json!({ "user_id": name, "password": "planted", "is_superuser": name == "c" });
     let users = json!(["a", "b", "c", "d"].map(user));
     admin.post(&format!("{IMPORT}?type=auto&skip=1&limit=2"), &users).expect(200);
     for (name, status) in [("a", 404), ("b", 200), ("c", 200), ("d", 404)] {
