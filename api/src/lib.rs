@@ -32,6 +32,7 @@ mod paging;
 mod partial;
 mod passwords;
 mod paths;
+mod payloads;
 pub mod ports;
 mod question;
 mod records;

@@ -11,6 +11,7 @@ import { busiest, waiting } from "./inside.mjs";
 import { limits } from "./limits.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
 import { configure, folder, node, password, run, printLogs } from "./nodes.mjs";
+import { people } from "./people.mjs";
 import { budget } from "./budget.mjs";
 import { regions } from "./regions.mjs";
 import { sinks } from "./sinks.mjs";
@@ -27,7 +28,7 @@ import { unknown } from "./unknown.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** The scenarios. Each depends only on `firstLogin` and `setUpLink`, so `--only` can select any of them. */
-const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, edits, singleSignOn, viewer, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tasks, tour, nodeDown, unknown };
+const SCENARIOS = { numbers, refusedPassword, linkPages, clients, limits, messages, access, edits, singleSignOn, viewer, people, manyLinks, budget, sinks, sites, regions, traces, busiest, waiting, tasks, tour, nodeDown, unknown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

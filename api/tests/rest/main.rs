@@ -16,6 +16,7 @@ mod lists;
 mod messages;
 mod operations;
 mod parameters;
+mod people;
 mod refusals;
 mod regions;
 mod revisions;

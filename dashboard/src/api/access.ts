@@ -139,5 +139,5 @@ export const access = {
     rules.length === 0 ? remove(setOf(owner), revision) : writeOver<void>(revision, owner.scope === "all" ? "POST" : "PUT", setOf(owner), { rules }),
   check: (query: Record<string, string>, o: Call) => call<Decision>("/authorization/check", { ...o, query }),
 
-  audit: (o: Call) => call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000 } }),
+  audit: (reads: boolean | undefined, o: Call) => call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000, reads } }),
 };

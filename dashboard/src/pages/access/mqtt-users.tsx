@@ -12,6 +12,7 @@ import { chosen, spacesField } from "../../ui/padding";
 import { usePages, type Column } from "../../ui/virtual";
 import { ListPage, useListSearch } from "../list-page";
 import { CopiedMark } from "./copied";
+import { ImportButton } from "./import-users";
 import { RuleSetDialog } from "./rule-set";
 
 export function MqttUsers() {
@@ -51,7 +52,7 @@ export function MqttUsers() {
         title={t("menu.mqtt_users")}
         lead={t("mqtt_users.lead")}
         class="mqtt-users"
-        actions={create}
+        actions={[<ImportButton onImported={rows.refresh} />, create]}
         search={search}
         searchLabel={t("mqtt_users.search")}
         none={t("mqtt_users.none")}

@@ -12,7 +12,8 @@ use crate::terminal::table::{cells, items, table};
 
 /// Shows the messages that wait because the remote does not accept them.
 ///
-/// Each entry has the messages of one publisher, and names the oldest. `-o json` adds its payload.
+/// Each entry has the messages of one publisher, and names the oldest. `-o json` adds its payload
+/// for administrators, which is audited.
 /// `spanmq link resume` retries all of them at once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -42,7 +43,7 @@ pub(super) fn run_stuck(
     let client = Client::new(remote)?;
     let result = match &args.discard {
         Some(id) => discard(&client, &format!("{path}/stuck"), id, args)?,
-        None => client.get(&format!("{path}/stuck"))?,
+        None => client.get(&format!("{path}/stuck?payloads={}", remote.output != Format::Table))?,
     };
     Ok(match (remote.output, &args.discard) {
         (Format::Table, Some(_)) => out::print(format!("discarded: {}\n", result["discarded"])),
