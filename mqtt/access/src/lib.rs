@@ -45,7 +45,7 @@ pub use template::{Stage, UnknownPlaceholder, Values};
 pub use throttle::Throttle;
 pub use users::{
     BadHash, BadRecord, DigestName, HashScheme, ImportError, ImportKind, ImportedUser, MacName,
-    PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
-    import_mosquitto, read_users, UserEntry, user_file_warning,
+    PasswordHash, SaltPosition, Scratch, User, UserEntry, UserIdType, UserStore, import_csv,
+    import_json, import_mosquitto, read_users, user_file_warning,
 };
 pub use verified::{CacheCursor, Verified};

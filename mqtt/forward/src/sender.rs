@@ -205,7 +205,8 @@ impl<T: Token> Sender<T> {
         match event {
             Event::Append { item, token, elsewhere, from_link } => {
                 let elsewhere = elsewhere && token.is_some();
-                let entry = Unanswered { token, elsewhere, from_link, ..Unanswered::new(item, now) };
+                let entry =
+                    Unanswered { token, elsewhere, from_link, ..Unanswered::new(item, now) };
                 if entry.item.rest.is_some() {
                     self.append_burst(entry, &mut out);
                 } else {

@@ -123,9 +123,7 @@ async fn run(
 fn round_len(requests: &[Request]) -> usize {
     let ends_session =
         |it: &Request| matches!(it, Request::Write(batch) if batch.records.ends_a_session());
-    let Some(load) =
-        requests.iter().position(|it| matches!(it, Request::Load(_)))
-    else {
+    let Some(load) = requests.iter().position(|it| matches!(it, Request::Load(_))) else {
         return requests.len();
     };
     requests[load..].iter().position(ends_session).map_or(requests.len(), |at| load + at)
@@ -188,8 +186,7 @@ mod tests {
 
     #[test]
     fn end_of_a_session_does_not_overtake_an_earlier_load() {
-        let load =
-            || Request::Load(Load { ids: Vec::new(), answer: Box::new(drop) });
+        let load = || Request::Load(Load { ids: Vec::new(), answer: Box::new(drop) });
         let write = |ended: &[&str]| {
             let mut records = Records::default();
             ended.iter().for_each(|it| records.forget((*it).into()));

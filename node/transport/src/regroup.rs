@@ -59,7 +59,8 @@ pub(super) async fn choose_again(
     // Ignore a send error: the peer queue stops listening only when the node stops.
     let _ = chosen.send(unreadable).await;
     while !left.is_empty() {
-        let outcomes = ask(broker.get(), left.iter().map(|it| it.forward.0.clone()).collect()).await;
+        let outcomes =
+            ask(broker.get(), left.iter().map(|it| it.forward.0.clone()).collect()).await;
         let settled = settle(&mut left, &outcomes, |(_, item)| report(item, LossReason::NoMember));
         let _ = chosen.send(settled).await;
         if !left.is_empty() {

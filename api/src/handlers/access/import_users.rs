@@ -83,11 +83,10 @@ async fn import(
     let (skip, limit) = (portion.skip.unwrap_or(0), portion.limit.unwrap_or(usize::MAX));
     let mut users = hashed(&shared, entries.into_iter().skip(skip).take(limit).collect()).await?;
     let total = users.len();
-    let replaced = shared.node.get(|state| {
-        users.retain(|user| !is_copy(state, user));
-        let replaced = users.iter().filter(|user| exists(state, user)).count();
-        check_room(state, users.len() - replaced).map(|()| replaced)
-    })?;
+    let state = shared.node.get(State::clone);
+    users.retain(|user| !is_copy(&state, user));
+    let replaced = users.iter().filter(|user| exists(&state, user)).count();
+    check_room(&state, users.len() - replaced)?;
     let (success, skipped) = (users.len(), total - users.len());
     let result = ImportedUsers { total, success, replaced, skipped, failed: 0 };
     // Before the commit, because one that fails without a quorum may still take effect.

@@ -80,7 +80,12 @@ impl Node {
     fn publish(&mut self, count: u64) {
         let item = Item { message: vec![0; MESSAGE_BYTES].into(), ..item(0) };
         for token in (0..count).map(Some) {
-            self.event(Event::Append { item: item.clone(), token, elsewhere: false, from_link: false });
+            self.event(Event::Append {
+                item: item.clone(),
+                token,
+                elsewhere: false,
+                from_link: false,
+            });
             let commands = self.sender.flush(self.now);
             self.perform(commands);
             self.tick();
@@ -157,7 +162,8 @@ fn fixed_size_holds_although_there_is_room() {
 fn messages_that_the_peer_keeps_refusing_do_not_stop_the_others() {
     let mut node = Node::new(1_000, Limits::default());
     node.publish(80);
-    let outcome = |it: u64| if it.is_multiple_of(10) { Outcome::Held } else { Outcome::Refused(NO_SPACE) };
+    let outcome =
+        |it: u64| if it.is_multiple_of(10) { Outcome::Held } else { Outcome::Refused(NO_SPACE) };
     node.event(Event::Up);
     let mut taken = node.answer(outcome);
     node.tick();

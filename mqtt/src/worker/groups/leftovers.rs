@@ -55,6 +55,8 @@ struct Owner {
 }
 
 type Portion<E> = (Arc<str>, Arc<SharedFilter>, E);
+/// A message, and the group that it is for.
+type ForGroup = (Arc<SharedFilter>, Arc<Message>);
 
 #[derive(Default)]
 pub(crate) struct Leftovers {
@@ -159,20 +161,26 @@ impl Leftovers {
     }
 
     /// Takes the next message to route. Its outcome goes with its index to [`Self::on_outcome`].
-    pub(crate) fn pop(&mut self) -> Option<(u32, (Arc<SharedFilter>, Arc<Message>))> {
+    pub(crate) fn pop(&mut self) -> Option<(u32, ForGroup)> {
         let passed = self.waiting.pop_front()?;
         let routed = (passed.filter.clone(), passed.message.clone());
         Some((self.in_flight.insert(passed) as u32, routed))
     }
 
     /// Records the outcome of a rerouted message.
-    pub(crate) fn on_outcome(&mut self, now: Instant, index: u32, outcome: Outcome) -> Option<Fate> {
+    pub(crate) fn on_outcome(
+        &mut self,
+        now: Instant,
+        index: u32,
+        outcome: Outcome,
+    ) -> Option<Fate> {
         let passed = self.in_flight.try_remove(index as usize)?;
         if let Some(owner) = passed.origin.as_ref().and_then(|it| self.owners.get_mut(&it.owner)) {
             if outcome == Outcome::Held {
                 owner.last_taken = Some(now);
             }
-            let until = self.members_expected_until.max(owner.last_taken.map(|at| at + MEMBER_WAIT));
+            let until =
+                self.members_expected_until.max(owner.last_taken.map(|at| at + MEMBER_WAIT));
             if !outcome.is_final() || outcome == Outcome::NoSubscribers && Some(now) < until {
                 self.paused.push_back((now + PAUSE, passed));
                 return Some(Fate::Retried);

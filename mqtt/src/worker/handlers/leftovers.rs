@@ -123,7 +123,11 @@ pub(crate) fn restore(
     let leftovers = &mut home.groups.leftovers;
     leftovers.expect_members(spanmq_clock::Instant::now());
     let origins = Vec::from_iter(
-        queue.entries.iter().take(loaded.len()).map(|it| Origin { owner: owner.clone(), seq: it.seq }),
+        queue
+            .entries
+            .iter()
+            .take(loaded.len())
+            .map(|it| Origin { owner: owner.clone(), seq: it.seq }),
     );
     leftovers.push_stored(owner, queue, home.shared.leftovers.clone());
     leftovers.skip_newest(origins.len());

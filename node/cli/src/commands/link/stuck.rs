@@ -8,7 +8,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
-use crate::terminal::table::{cells, items, table};
+use crate::terminal::table::{cell, cells, items, table};
 
 /// Shows the messages that wait because the remote does not accept them.
 ///
