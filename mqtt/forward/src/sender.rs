@@ -234,9 +234,7 @@ impl<T: Token> Sender<T> {
             }
             Event::Answers(outcomes) => self.answers(now, outcomes, &mut out),
             Event::Chosen(settled) => {
-                settled
-                    .into_iter()
-                    .for_each(|sequence| self.end(sequence, Outcome::Held, &mut out));
+                settled.into_iter().for_each(|it| self.end(it, Outcome::Held, &mut out));
             }
             Event::Evict(sequences) => {
                 self.choosing_evictions = false;

@@ -121,14 +121,14 @@ fn loss_from_the_queue_of_a_group_is_reported() {
                 run.more.push(event(
                     at,
                     kind,
-                    "g",
+                    "p",
                     Op::Write,
                     &topic,
                     json!({"s": 5_000 + number}),
                 ));
             }
             let of = |op, number: u64| {
-                event(END_MS, Kind::State, name, op, "", json!({"p": "g", "s": 5_000 + number}))
+                event(END_MS, Kind::State, name, op, "", json!({"p": "p", "s": 5_000 + number}))
             };
             run.more.extend(kept.map(|it| of(Op::Kept, it)).chain([of(Op::Fetched, 3)]));
         })
