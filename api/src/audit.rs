@@ -26,8 +26,17 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 /// Up to this size, a body may fit once its payload and secrets are redacted.
 const COPIED_BYTES_MAX: usize = 2 << 20;
 /// A JSON field is redacted if its name contains one of these words.
-const SECRET_WORDS: [&str; 7] =
-    ["password", "secret", "pwd", "token", "payload", "authorization_code", "code_verifier"];
+const SECRET_WORDS: [&str; 9] = [
+    "password",
+    "secret",
+    "pwd",
+    "token",
+    "payload",
+    "user_properties",
+    "correlation_data",
+    "authorization_code",
+    "code_verifier",
+];
 
 /// The audit records of one node.
 #[derive(Debug)]
@@ -172,6 +181,7 @@ mod tests {
         let body = json!({
             "name": "l", "password": "hunter2", "ssl": { "password": "x", "key": "-----BEGIN PRIVATE KEY" },
             "list": [{ "api_secret": "y", "new_pwd": "z" }],
+            "properties": { "user_properties": { "a": "hunter2" }, "correlation_data": "hunter2" },
         });
         let kept = AuditBody::of(&body).0.to_string();
         for secret in ["hunter2", "\"x\"", "\"y\"", "\"z\"", "BEGIN"] {

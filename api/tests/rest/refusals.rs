@@ -103,7 +103,7 @@ fn each_kind_of_bad_credentials_has_its_own_error_code_a3() {
 }
 
 #[test]
-fn a_viewer_reads_everything_but_traces_and_changes_nothing_a4() {
+fn a_viewer_reads_everything_but_traces_and_payloads_and_changes_nothing_a4() {
     let rig = Rig::start();
     for (method, path, _) in operations() {
         if path == "/events" {
@@ -116,6 +116,9 @@ fn a_viewer_reads_everything_but_traces_and_changes_nothing_a4() {
         match method.as_str() {
             _ if open => {}
             _ if users => drop(answer.refused(401, "API_KEY_NOT_ALLOW")),
+            _ if path.contains("/retainer/message/") => {
+                drop(answer.refused(403, "UNAUTHORIZED_ROLE"))
+            }
             "GET" if path != "/support_bundle" && !path.starts_with("/traces") => {
                 assert!(![401, 403].contains(&answer.status), "{path}: {answer:?}")
             }
