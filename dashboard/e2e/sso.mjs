@@ -96,7 +96,9 @@ export async function singleSignOn({ browser, east, sso, restA }) {
   assert.ok(![used.authorization_code, used.code_verifier, SECRET].some((secret) => audit.includes(secret)));
   page.expectRefusal("/api/v5/", 401);
   await button("Log out").click();
-  await button("Log in with Example ID").waitFor();
+  step("after a logout, the provider asks again although it still has a session");
+  await button("Log in with Example ID").click();
+  await page.getByRole("link", { name: "olga" }).waitFor();
   await page.goto(`${base}/login/callback?code=x&state=y`);
   await see(".complaint", "not started in this tab");
   await logInAs("admin");

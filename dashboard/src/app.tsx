@@ -8,6 +8,7 @@ import { at } from "./root";
 import { endSession, expired, passwordDialog, session, visit } from "./state/session";
 import { about, cluster, useCluster } from "./state/cluster";
 import { pageDoubt } from "./state/doubts";
+import { askProviderAgain } from "./state/oidc";
 import { dismiss, toasts } from "./state/toasts";
 import { Button } from "./ui/controls";
 import { Confirmation } from "./ui/dialog";
@@ -253,6 +254,7 @@ function User() {
     // Revoke the token on the server too. If that request fails, the token expires by itself.
     void api.logout(who.username).catch(() => undefined);
     endSession();
+    if (who.username.startsWith("oidc:")) askProviderAgain();
   };
   return (
     <span class="user">

@@ -8,6 +8,8 @@ import { sayError } from "../ui/say";
 import { startSession } from "./session";
 
 const KEY = `spanmq.oidc ${root}`;
+/** Set in `localStorage` from a logout until the next single sign-on. */
+const LEFT = `${KEY} left`;
 const CALLBACK = at("/login/callback");
 
 interface Pending {
@@ -19,13 +21,22 @@ interface Pending {
 
 export const sso = signal({ busy: false, problem: "" });
 
+/** The provider's own session outlasts a logout, and would let the next person in as the previous one. */
+export function askProviderAgain(): void {
+  try {
+    localStorage.setItem(LEFT, "1");
+  } catch {
+    // Without storage, single sign-on does not work at all.
+  }
+}
+
 export async function startOidc(): Promise<void> {
   sso.value = { busy: true, problem: "" };
   try {
     const started = await access.startOidc(location.origin + CALLBACK);
     const pending: Pending = { state: started.state, verifier: started.code_verifier, back: location.href };
     sessionStorage.setItem(KEY, JSON.stringify(pending));
-    location.assign(started.url);
+    location.assign(started.url + (localStorage.getItem(LEFT) ? "&prompt=login" : ""));
     // Clear the busy state, because the Back button may restore this page from the browser's cache.
     sso.value = { busy: false, problem: "" };
   } catch (error) {
@@ -50,5 +61,6 @@ async function redeem(answer: URLSearchParams): Promise<string> {
   const code = answer.get("code");
   if (!code) return t("sso.refused", { detail: answer.get("error_description") ?? answer.get("error") ?? "" });
   startSession(await access.finishOidc({ authorization_code: code, code_verifier: pending.verifier, redirect_uri: location.origin + CALLBACK }));
+  localStorage.removeItem(LEFT);
   return "";
 }
