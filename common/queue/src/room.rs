@@ -218,7 +218,7 @@ impl Ledger {
             below_base,
             surplus_max: shrink.saturating_add(held).saturating_sub(used),
             below_base_max: threshold.checked_sub(rest.saturating_sub(surplus)),
-            tolerated: (limit - threshold) / 8,
+            tolerated: limit.saturating_sub(threshold) / 8,
         });
         surplus + below_base
     }

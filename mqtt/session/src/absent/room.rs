@@ -230,7 +230,8 @@ mod tests {
     #[test]
     fn one_round_is_bounded_and_still_begins_with_the_longest_absent() {
         let all = Vec::from_iter((0..30_000).map(|n| overdue(&n.to_string(), n, 0)));
-        let Relief::End(chosen) = relief(&all, 0, MEMORY) else { panic!() };
+        let shortage = Shortage { excess_bytes: u64::MAX, ..MEMORY };
+        let Relief::End(chosen) = relief(&all, 0, shortage) else { panic!() };
         assert_eq!((chosen.len(), &*chosen[0]), (CHOSEN_MAX, "29999"));
     }
 }
