@@ -22,7 +22,6 @@ export interface WaitingMessage {
 export interface WaitingPage {
   data: WaitingMessage[];
   meta: { count: number; hasnext: boolean; cursor?: string };
-  unreachable?: string[];
 }
 
 export interface WaitingTopic {
@@ -41,7 +40,6 @@ export interface WaitingSummary {
   count: number;
   examined: number;
   complete: boolean;
-  unreachable?: string[];
 }
 
 export const queuePath = (clientId: string) => `/clients/${encodeURIComponent(clientId)}/queue`;
