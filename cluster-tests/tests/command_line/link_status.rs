@@ -35,7 +35,10 @@ fn link_status_reflects_the_live_nodes_when_one_is_down() -> anyhow::Result<()> 
     ];
     assert!(!working.concat().contains("inconsistent"), "{working:#?}");
     assert!(!says(node, "explain t", &["b: "])?.contains("status:"));
-    let object: Value = serde_json::from_str(&says(node, &format!("{waited} -o json"), &[])?)?;
+    let as_json = ["link", "show", "b", "--wait", "running", "--timeout", "30s", "-o", "json"];
+    let (printed, warned) = on_node(node, &as_json, 0)?;
+    assert!(warned.contains(&format!("{gone} does not answer")), "{warned}");
+    let object: Value = serde_json::from_str(&printed)?;
     assert_eq!(object["status"], "inconsistent", "the value of the REST API stays");
 
     b.nodes[0].kill();
