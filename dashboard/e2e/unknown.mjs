@@ -46,7 +46,7 @@ async function names({ page, base, other, mqtt }) {
   const { field, button, see, confirmed, fill, toast } = controls(page);
   step("a pasted space is removed from a ban, and each kind of ban has its own value");
   const device = await client(mqtt, "dev-1", { username: "ann", persistent: true });
-  await page.goto(`${base}/clients/dev-1`);
+  await page.goto(`${base}/client?id=dev-1`);
   await button("Ban").click();
   await field("as").selectOption("username");
   assert.equal(await field("username").inputValue(), "ann");
