@@ -6,7 +6,7 @@ import { client, controls, eventually, step } from "./tools.mjs";
 const USERS = "/authentication/password_based:built_in_database/users";
 
 export async function tasks(stage) {
-  for (const part of [searches, dots, longList, invitations]) await part(stage);
+  for (const part of [searches, dots, longList, invitations, keyboard]) await part(stage);
 }
 
 async function searches({ page, A, A_MQTT, restA }) {
@@ -33,7 +33,7 @@ async function searches({ page, A, A_MQTT, restA }) {
   pump.end();
   await restA("DELETE", `${USERS}/pump-owner`);
 
-  await restA("POST", "/cluster/links", { name: "archive", enable: false, protocol: "mqtt", server: A_MQTT, send: ["meters/+/power"] });
+  await restA("POST", "/cluster/links", { name: "archive", enable: false, protocol: "mqtt", server: A_MQTT, topics: [], send: ["meters/+/power"] });
   await page.goto(`${A}/cluster-linking?search=meters/7/power`);
   await see(".vrow", "archive");
   await search("no-such-link");
@@ -123,4 +123,26 @@ async function invitations({ page, A, restA }) {
   await confirmed("Withdraw");
   await gone(".invited tr", "south");
   assert.ok((await restA("GET", "/cluster/invitations")).data.every((one) => one.name !== "south"));
+}
+
+async function keyboard({ page, A }) {
+  const { see, button, field } = controls(page);
+  const hasFocus = (locator) => locator.and(page.locator(":focus")).waitFor();
+  step("the keyboard's focus follows a new page, a cleared search and a row that moves up");
+  await page.goto(`${A}/routes?search=x`);
+  await button("Clear the search").press("Enter");
+  await hasFocus(page.locator(".search input"));
+  await page.locator("#menu").getByRole("link", { name: "Cluster Linking" }).press("Enter");
+  await hasFocus(page.locator("main"));
+  await page.goto(`${A}/cluster-linking/create`);
+  await page.getByRole("button", { name: "Traffic classes" }).press("Enter");
+  for (const number of [1, 2, 3]) {
+    await button("Add class").press("Enter");
+    await see(`[data-field="classes.${number}.name"]`);
+  }
+  await field("classes.3.name").fill("last");
+  await button("Move up class 3").press("Enter");
+  await page.keyboard.press("Enter");
+  await eventually(async () => assert.equal(await field("classes.1.name").inputValue(), "last"));
+  await page.goto(A);
 }

@@ -1,6 +1,6 @@
 /** The layout around all pages: menu, offline banner, login form and toasts. */
 import { h, type FunctionComponent } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { api } from "./api/endpoints";
 import { lang, t, word, type Key } from "./i18n";
 import { page, whenFree, type PlainPage } from "./router";
@@ -169,6 +169,11 @@ function Frame() {
   const here = page.value;
   useCluster();
   useEffect(() => setOpen(false), [here]);
+  // Another page takes the focus. It would otherwise stay in the menu, or be lost with the link that was followed.
+  const first = useRef(here);
+  useLayoutEffect(() => {
+    if (here !== first.current) document.getElementById("main")?.focus({ preventScroll: true });
+  }, [here.page]);
   useEffect(() => {
     document.title = `${t(titleOf(here.page))}${here.page === "link" ? ` · ${here.name}` : ""} · SpanMQ`;
   }, [here, lang.value]);

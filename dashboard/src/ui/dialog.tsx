@@ -26,7 +26,7 @@ export function Dialog({ title, children, onClose, actions, wide, sticky }: Dial
     const element = box.current;
     const before = document.activeElement;
     element?.showModal();
-    element?.querySelector<HTMLElement>("input, textarea, select")?.focus();
+    element?.querySelector<HTMLElement>(":is(input, textarea, select):not([readonly], :disabled)")?.focus();
     return () => {
       element?.close();
       if (before instanceof HTMLElement) before.focus();

@@ -7,6 +7,7 @@ import { usePoll } from "../../state/poll";
 import { Failure, Notice } from "../../ui/blocks";
 import { Button, Tag } from "../../ui/controls";
 import { Dialog } from "../../ui/dialog";
+import { focusRowAbove } from "../../ui/focus";
 import { Form, optionsOf } from "../../ui/form";
 import { Table } from "../../ui/table";
 import { CopiedRules } from "./copied";
@@ -47,8 +48,12 @@ export function RuleSetDialog({ owner, superuser, onClose }: { owner: Owner; sup
   };
   const actions = (rule: Rule) => {
     const [index, others] = [rules.indexOf(rule), rules.filter((other) => other !== rule)];
+    const press = (next: Rule[]) => {
+      if (next.includes(rule)) focusRowAbove("tr");
+      void save(next).catch(setError);
+    };
     const button = (text: string, next: Rule[]) => (
-      <Button small kind="quiet" writes off={busy} label={`${text} ${index + 1}`} onClick={() => void save(next).catch(setError)}>
+      <Button small kind="quiet" writes off={busy} label={`${text} ${index + 1}`} onClick={() => press(next)}>
         {text}
       </Button>
     );

@@ -6,6 +6,7 @@ import { showBytes, showCount, showDuration } from "../../model/units";
 import { Card, Facts, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
 import { Field, Input, Select } from "../../ui/fields";
+import { focusRowAbove } from "../../ui/focus";
 import { optionsOf } from "../../ui/form";
 import { Table } from "../../ui/table";
 import type { PartProps } from "./part";
@@ -54,7 +55,10 @@ function ClassFields({ set, complaints, locked, one, index }: PartProps & { one:
     </Field>
   );
   const without = (all: ClassForm[]) => all.filter((_, at) => at !== index);
-  const moveUp = () => set((now) => ({ classes: [...now.classes.slice(0, index - 1), one, ...without(now.classes).slice(index - 1)] }));
+  const moveUp = () => {
+    focusRowAbove(".traffic-class");
+    set((now) => ({ classes: [...now.classes.slice(0, index - 1), one, ...without(now.classes).slice(index - 1)] }));
+  };
   return (
     <div class="fields traffic-class" role="group" aria-label={t("budget.class.number", { number })}>
       {text("name", "budget.name", "alarms")}
