@@ -180,7 +180,9 @@ function Frame() {
   useEffect(() => {
     if (!open) return undefined;
     const close = (event: KeyboardEvent) => {
-      if (event.key === "Escape") setOpen(false);
+      if (event.key !== "Escape") return;
+      setOpen(false);
+      document.querySelector<HTMLElement>(".burger")?.focus();
     };
     addEventListener("keydown", close);
     return () => removeEventListener("keydown", close);

@@ -16,6 +16,9 @@ interface DialogProps {
   sticky?: boolean;
 }
 
+/** The control that opened the outermost dialog. It gets the focus back if one dialog has replaced another. */
+let opener: Element | null = null;
+
 export function Dialog({ title, children, onClose, actions, wide, sticky }: DialogProps) {
   const box = useRef<HTMLDialogElement>(null);
   const id = useId();
@@ -25,11 +28,13 @@ export function Dialog({ title, children, onClose, actions, wide, sticky }: Dial
     if (!shown) return undefined;
     const element = box.current;
     const before = document.activeElement;
+    if (!document.querySelector("dialog[open]")) opener = before;
     element?.showModal();
     element?.querySelector<HTMLElement>(":is(input, textarea, select):not([readonly], :disabled)")?.focus();
     return () => {
       element?.close();
-      if (before instanceof HTMLElement) before.focus();
+      const back = before?.isConnected ? before : opener;
+      if (back instanceof HTMLElement) back.focus();
     };
   }, [shown]);
   return (
