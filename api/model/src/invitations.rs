@@ -22,6 +22,8 @@ pub enum ClusterInvitationStatus {
 pub struct ClusterInvitationView {
     /// The `cluster.name` of the other cluster.
     pub name: String,
+    /// Changes with each new token. A write can name it in `If-Match`.
+    pub revision: u64,
     /// Whether it has been used.
     pub status: ClusterInvitationStatus,
     /// When the token was issued, in RFC 3339.

@@ -8,7 +8,7 @@ use crate::client::{Http, connect_mqtt};
 use crate::rig::{CLUSTER, Rig};
 
 /// A cluster that has an ID, which invitations need.
-fn founded(nodes: u64) -> Rig {
+pub fn founded(nodes: u64) -> Rig {
     let rig = Rig::with(nodes, |_| {});
     let found = ClusterCommand::Found { cluster_id: 7, name: CLUSTER.into() };
     rig.replicated.apply(vec![Command::Cluster(found)]).unwrap();

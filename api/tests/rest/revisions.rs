@@ -5,8 +5,8 @@ use spanmq_state::{AccessKind, Command, deleted_users};
 
 use crate::access::with_admin;
 use crate::client::{Http, RestResponse};
+use crate::lists::founded;
 use crate::refusals::operations;
-use crate::rig::Rig;
 
 const USERS: &str = "/authentication/password_based:built_in_database/users";
 const SETS: &str = "/authorization/sources/built_in_database/rules";
@@ -49,7 +49,7 @@ fn editable(http: &Http) -> Vec<(&'static str, String, [Value; 2])> {
 
 #[test]
 fn outdated_edit_or_deletion_is_refused_and_changes_nothing() {
-    let rig = Rig::start();
+    let rig = founded(1);
     let http = with_admin(&rig);
     for (method, path, [first, second]) in editable(&http) {
         let old = etag(&http.get(&path));
@@ -70,7 +70,7 @@ fn outdated_edit_or_deletion_is_refused_and_changes_nothing() {
 
 #[test]
 fn one_of_several_simultaneous_edits_succeeds_and_all_without_a_revision() {
-    let rig = Rig::start();
+    let rig = founded(1);
     let http = with_admin(&rig);
     for (method, path, [change, _]) in editable(&http) {
         let successes = |headers: &[(&str, &str)]| {
@@ -87,7 +87,7 @@ fn one_of_several_simultaneous_edits_succeeds_and_all_without_a_revision() {
 
 #[test]
 fn refused_deletion_revokes_no_login() {
-    let rig = Rig::start();
+    let rig = founded(1);
     rig.admin().post(USERS, &json!({ "user_id": "x", "password": "p" })).expect(201);
     write(&rig.admin(), "DELETE", &format!("{USERS}/x"), "0", &json!({})).expect(412);
     assert_eq!(rig.replicated.look(|state| deleted_users::deleted_at(state, "x")), None);
@@ -95,7 +95,7 @@ fn refused_deletion_revokes_no_login() {
 
 #[test]
 fn site_keeps_its_revision_until_an_operator_changes_it() {
-    let rig = Rig::start();
+    let rig = founded(1);
     let http = rig.admin();
     let seen = http.post("/sites", &site()).expect(201).json()["site"]["revision"].to_string();
     let record = || rig.replicated.look(|it| it.access().get(AccessKind::User, "site/x").cloned());
@@ -107,6 +107,25 @@ fn site_keeps_its_revision_until_an_operator_changes_it() {
     let renewal = json!({ "name": "x", "replace": true });
     write(&http, "POST", "/sites", &seen, &renewal).expect(201);
     write(&http, "POST", "/sites", &seen, &renewal).expect(412);
+}
+
+#[test]
+fn second_password_reset_or_token_for_one_revision_is_refused() {
+    let rig = founded(1);
+    let http = with_admin(&rig);
+    let user = http.post("/users", &json!({ "username": "x", "password": "long enough" }));
+    let invitation =
+        json!({ "name": "x", "topics": ["t"], "server": "127.0.0.1:1", "trust": "plaintext" });
+    http.post("/cluster/invitations", &invitation).expect(201);
+    let invited = http.get("/cluster/invitations").json()["data"][0]["revision"].to_string();
+    for (path, seen, body, status) in [
+        ("/users/x/reset_pwd", etag(&user), json!({ "new_pwd": "long enough too" }), 204),
+        ("/cluster/invitations/x/renew", invited.clone(), json!({}), 201),
+    ] {
+        write(&http, "POST", path, &seen, &body).expect(status);
+        write(&http, "POST", path, &seen, &body).expect(412);
+    }
+    write(&http, "DELETE", "/cluster/invitations/x", &invited, &json!({})).expect(412);
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.post(
         "/users/{username}/change_pwd",
         op("access", "Sets a new password and ends all logins of the user.")
+            .conditional()
             .body::<ChangePassword>()
             .empty(204)
             .fails(&[404, 409, 429, 503]),
@@ -62,6 +63,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.post(
         "/users/{username}/reset_pwd",
         op("access", "Sets the password of another user and ends all of its logins.")
+            .conditional()
             .body::<ResetPassword>()
             .empty(204)
             .fails(&[404, 409, 429, 503]),
@@ -207,6 +209,7 @@ async fn change_password(
     caller: web::ReqData<Caller>,
     request: HttpRequest,
     username: web::Path<String>,
+    seen: Seen,
     body: Body<ChangePassword>,
 ) -> ApiResult<HttpResponse> {
     let (mut user, revision) = get(&shared, &username)?;
@@ -217,6 +220,7 @@ async fn change_password(
             "Users can change only their own password; an administrator can reset that of another",
         ));
     }
+    seen.check("user", revision)?;
     let ChangePassword { old_pwd, new_pwd } = body.0;
     check_password("new_pwd", new_pwd.reveal())?;
     let (from, hash) = (login::address(&request), Some(user.password.clone()));
@@ -235,6 +239,7 @@ async fn reset_password(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,
     username: web::Path<String>,
+    seen: Seen,
     Body(ResetPassword { new_pwd }): Body<ResetPassword>,
 ) -> ApiResult<HttpResponse> {
     let (mut user, revision) = get(&shared, &username)?;
@@ -242,6 +247,7 @@ async fn reset_password(
         let message = "Users cannot reset their own password; change it with the current one";
         return Err(ApiError::bad_request(message));
     }
+    seen.check("user", revision)?;
     check_password("new_pwd", new_pwd.reveal())?;
     // The administrator knows this password, so the web UI asks the user to replace it.
     (user.generated, user.initial) = (true, false);

@@ -23,6 +23,7 @@ use crate::time::rfc3339_ms;
 
 pub(super) async fn invite(
     shared: web::Data<Shared>,
+    seen: Seen,
     Body(new): Body<NewClusterInvitation>,
 ) -> ApiResult<HttpResponse> {
     let conflict = |message: String| Err(ApiError::new(409, "CONFLICT", message));
@@ -54,8 +55,7 @@ pub(super) async fn invite(
         replace: new.replace,
         ..NewInvitation::default()
     };
-    let (invitation, record) =
-        issue(&shared, Invitee::Cluster, invitation, region, Seen::default()).await?;
+    let (invitation, record) = issue(&shared, Invitee::Cluster, invitation, region, seen).await?;
     let issued = IssuedClusterInvitation {
         token: invitation.reveal(),
         expires_at: rfc3339_ms(record.expires_ms),

@@ -11,8 +11,9 @@ use spanmq_state::{AccessKind, State};
 use super::invitation;
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
-use crate::handlers::access::{blocking, revoke};
+use crate::handlers::access::{blocking, revoke_seen};
 use crate::paging::Paging;
+use crate::revisions::Seen;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::{now_ms, rfc3339_ms};
@@ -29,6 +30,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.post(
         "/cluster/invitations/{name}/renew",
         op("cluster links", "Replaces the token of an invitation that no link uses yet.")
+            .conditional()
             .body::<RenewInvitation>()
             .json::<IssuedClusterInvitation>(201)
             .fails(&[404, 409, 503]),
@@ -37,6 +39,7 @@ pub(super) fn endpoints(table: &mut Table) {
     table.delete(
         "/cluster/invitations/{name}",
         op("cluster links", "Withdraws an invitation that no link uses yet.")
+            .conditional()
             .empty(204)
             .fails(&[404, 409, 503]),
         withdraw,
@@ -56,6 +59,7 @@ fn view(state: &State, invited: Site) -> ClusterInvitationView {
     ClusterInvitationView {
         status: status(state, &invited),
         name: invited.name,
+        revision: invited.edit_revision.unwrap_or(0),
         issued_at: rfc3339_ms(invited.issued_ms),
         expires_at: invited.accepted_ms.is_none().then(|| rfc3339_ms(invited.expires_ms)),
         server: invited.terms.server,
@@ -92,15 +96,22 @@ fn unused(shared: &Shared, name: &str, instead: &str) -> ApiResult<Site> {
 async fn renew(
     shared: web::Data<Shared>,
     name: web::Path<String>,
+    seen: Seen,
     Body(RenewInvitation { valid_s }): Body<RenewInvitation>,
 ) -> ApiResult<HttpResponse> {
     let name = unused(&shared, &name, "to link it again, invite it with --replace")?.name;
     let new = NewClusterInvitation { name, valid_s, replace: true, ..Default::default() };
-    invitation::invite(shared, Body(new)).await
+    invitation::invite(shared, seen, Body(new)).await
 }
 
-async fn withdraw(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+async fn withdraw(
+    shared: web::Data<Shared>,
+    name: web::Path<String>,
+    seen: Seen,
+) -> ApiResult<HttpResponse> {
     let invited = unused(&shared, &name, "delete the link to end its login")?;
-    revoke(&*shared.node, AccessKind::User, &invited.record_name()).await?;
+    seen.check("invitation", invited.edit_revision.unwrap_or(0))?;
+    let (read, record) = (Seen(invited.revision()), invited.record_name());
+    revoke_seen(&*shared.node, read, ("invitation", AccessKind::User, &record)).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -73,6 +73,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     table.post(
         "/cluster/invitations",
         op("cluster links", "Invites a cluster to a link. The token is shown only once.")
+            .conditional()
             .body::<NewClusterInvitation>()
             .json::<IssuedClusterInvitation>(201)
             .fails(&[409, 503]),

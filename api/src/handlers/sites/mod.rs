@@ -23,7 +23,7 @@ use crate::error::{ApiError, ApiResult};
 use crate::paging::limit_of;
 use crate::question::clients::{ClientFilter, MoreConditions};
 use crate::question::{Question, gather};
-use crate::revisions::{Seen, collided, etag, retried};
+use crate::revisions::{Seen, collided, retried, tagged};
 use crate::shared::Shared;
 use crate::table::{Table, op};
 use crate::time::rfc3339_ms;
@@ -107,14 +107,10 @@ async fn one(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<Ht
     let (site, names) = (get(&shared, &name, Seen::default())?, [name.into_inner()]);
     let (question, linking) = (Question::Clients(clients_of(&names)), shared.node.linking());
     let gathering = gather::<Vec<Client>>(&*shared.node, &question, None);
-    let ((rows, unreachable), reports) = tokio::join!(gathering, linking.site_reports(&names));
+    let ((rows, _), reports) = tokio::join!(gathering, linking.site_reports(&names));
     let client = rows.iter().flat_map(|(_, rows)| rows).max_by_key(|client| client.epoch);
     let site = view(site, client, reports.get(&names[0]), &shared.node.get(State::clone));
-    let mut response = HttpResponse::Ok();
-    if !unreachable.is_empty() {
-        response.insert_header(("x-spanmq-unreachable", unreachable.join(",")));
-    }
-    Ok(response.insert_header(etag(site.revision)).json(site))
+    Ok(tagged(site.revision, site))
 }
 
 /// The site `name`, unless an operator has changed it since it was seen.

@@ -72,7 +72,7 @@ pub(crate) struct LsArgs {
 #[command(after_help = "\
 Examples:
   spanmq acl set rules.conf
-  spanmq acl set rules.conf --revision 812   the cluster_revision of `acl ls -o json`
+  spanmq acl set rules.conf --revision 812   only if they still have this cluster_revision
   spanmq acl set truck-7.json --username truck-7
   echo '{allow, {user, \"ann\"}, all, [\"fleet/#\"]}.' | spanmq acl set -")]
 pub(crate) struct SetArgs {

@@ -117,6 +117,8 @@ pub(crate) struct PasswdArgs {
     /// File with the new password; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub seen: RevisionArgs,
 }
 
 /// Removes a user, and ends its connections or logins.
@@ -223,7 +225,8 @@ fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         let client = Client::new(remote)?;
         client.get(&user_path(&args.name, false))?;
         let password = new_secret("New password", args.password_file.as_ref())?;
-        client.put(&user_path(&args.name, false), &json!({ "password": password.reveal() }))?;
+        let body = json!({ "password": password.reveal() });
+        client.put_if(&user_path(&args.name, false), &body, args.seen.revision)?;
         out::notice(format!("user {:?} has a new password", args.name));
         return Ok(Exit::Ok);
     }
@@ -239,7 +242,8 @@ fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         Some(old) => ("change_pwd", json!({ "old_pwd": old.reveal(), "new_pwd": new.reveal() })),
         None => ("reset_pwd", json!({ "new_pwd": new.reveal() })),
     };
-    client.post(&format!("{}/{action}", user_path(&args.name, true)), &body)?;
+    let path = format!("{}/{action}", user_path(&args.name, true));
+    client.post_if(&path, &body, args.seen.revision)?;
     out::notice(format!(
         "user {:?} has a new password; all of the user's logins have ended",
         args.name

@@ -8,6 +8,7 @@ use crate::Exit;
 use crate::api::client::{Client, segment};
 use crate::api::paging::{self, PagingArgs};
 use crate::api::remote::RemoteArgs;
+use crate::api::revision::RevisionArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
@@ -38,6 +39,8 @@ pub(crate) struct RenewArgs {
     /// Time within which the other cluster must accept
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
     valid_for: Duration,
+    #[command(flatten)]
+    seen: RevisionArgs,
 }
 
 /// Withdraws the invitation of a cluster that is not linked yet.
@@ -51,6 +54,8 @@ pub(crate) struct WithdrawArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    seen: RevisionArgs,
 }
 
 pub(crate) fn run_invitations(
@@ -71,8 +76,8 @@ pub(crate) fn run_invitations(
 
 pub(crate) fn run_renew(args: &RenewArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let path = format!("{PATH}/{}/renew", segment(&args.name));
-    let issued =
-        Client::new(remote)?.post(&path, &json!({ "valid_s": args.valid_for.as_secs() }))?;
+    let body = json!({ "valid_s": args.valid_for.as_secs() });
+    let issued = Client::new(remote)?.post_if(&path, &body, args.seen.revision)?;
     if remote.output != Format::Table {
         return Ok(out::document(&issued, remote.output));
     }
@@ -87,7 +92,8 @@ pub(crate) fn run_renew(args: &RenewArgs, remote: &RemoteArgs) -> Result<Exit, F
 
 pub(crate) fn run_withdraw(args: &WithdrawArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     confirm(args.yes, &format!("Withdraw the invitation of {}?", args.name), "not withdrawn")?;
-    Client::new(remote)?.delete(&format!("{PATH}/{}", segment(&args.name)))?;
+    Client::new(remote)?
+        .delete_if(&format!("{PATH}/{}", segment(&args.name)), args.seen.revision)?;
     out::notice(format!("the invitation of {} was withdrawn", args.name));
     Ok(Exit::Ok)
 }

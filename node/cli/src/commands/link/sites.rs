@@ -43,7 +43,7 @@ pub(crate) struct InviteArgs {
     /// Name of the site, or the cluster.name of the other cluster
     name: String,
     /// Invite a cluster to a cluster link, instead of a site
-    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic", "ceiling", "ceiling_to_site", "ceiling_from_site", "revision"])]
+    #[arg(long, conflicts_with_all = ["to_site", "from_site", "max_age", "prefix", "on_demand", "state_topic", "ceiling", "ceiling_to_site", "ceiling_from_site"])]
     cluster: bool,
     /// Topic filter for both directions; may be repeated
     #[arg(long = "topic", value_name = "FILTER", required_unless_present_any = ["to_site", "from_site", "replace"])]
