@@ -71,7 +71,7 @@ fn provisioning_requests_get_emqx_status_codes() -> Result<()> {
     let narrow = json!({ "permission": "allow", "action": "publish", "topic": "/t", "qos": [1], "retain": "false" });
     let typo = json!({ "username": "new", "rules": [rule("deny", "${client_id}")] });
     for (method, path, body, status, part) in [
-        ("GET", "all", Value::Null, 200, r#"{"rules":[]}"#),
+        ("GET", "all", Value::Null, 200, r#"{"rules":[],"revision":0}"#),
         ("DELETE", "all", Value::Null, 204, ""),
         ("POST", "all", json!([{ "rules": [narrow] }]), 204, ""),
         ("POST", "users", json!([set("ann"), set("a/b %+车")]), 204, ""),
