@@ -61,6 +61,7 @@ async function keys({ page, A, restA }) {
   await answers(403);
   await page.getByRole("switch", { name: "Enable ci" }).click();
   await answers(401);
+  await page.getByRole("switch", { name: "Enable ci", checked: false }).waitFor();
   await button("Delete ci").click();
   await confirmed("Delete");
   await gone("tbody tr");

@@ -18,6 +18,8 @@ const EDIT_FORMS = [
   { file: "access/mqtt-users.tsx", url: "/mqtt-users", open: "Edit shared", first: { superuser: "false" }, second: { password: "another password" }, notice: /− Yes\s*\+ No/, path: MQTT_USER, result: { is_superuser: false } },
   { file: "access/keys.tsx", url: "/api-keys", open: "Edit shared", first: { role: "viewer" }, second: { desc: "mine" }, notice: "+ Viewer", path: "/api_key/shared", result: { role: "viewer", desc: "mine" } },
   { file: "access/users.tsx", url: "/users", open: "Edit shared", first: { role: "viewer" }, second: { description: "mine" }, notice: "+ Viewer", path: "/users/shared", result: { role: "viewer", description: "mine" } },
+  { file: "access/password.tsx", url: "/users", open: "Reset password shared", first: { next: "first one", again: "first one" }, second: { next: "second one", again: "second one" }, notice: "does not show" },
+  { file: "sites/invited.tsx", url: "/cluster-linking", open: "New token invited", first: { days: "7" }, second: { days: "30" }, notice: "does not show" },
   { file: "sites/edit.tsx", url: "/sites", open: "Edit shared", first: { to_site: "a/#\nb/#" }, second: { max_age: "1m" }, notice: "− c/#", path: "/sites/shared", result: { to_site: ["a/#", "b/#"], max_age_s: 60 } },
   { file: "sites/invitation.tsx", url: "/sites", open: "New token shared", first: { to_site: "a/#" }, second: { prefix: "p/" }, notice: "− b/#", path: "/sites/shared", result: { to_site: ["a/#"], prefix: "p/" } },
   { file: "link/settings.tsx", url: "/cluster-linking/shared?tab=settings", first: { "send.0": "theirs/#" }, second: { username: "mine" }, notice: "+ theirs/#", path: LINK, result: { send: ["theirs/#"], username: "mine" } },
@@ -54,11 +56,12 @@ export async function edits(stage) {
   const { page, browser, A, restA, password } = stage;
   step("every edit form notices the change of another administrator, and keeps what was typed");
   checkAllFormsAreListed();
-  const receiver = await serve(createServer((request, response) => response.writeHead(request.method === "POST" && request.url === "/busy" ? 503 : 200).end()));
+  const receiver = await serve(createServer((_, response) => response.writeHead(503).end()));
   for (const username of ["bea", "shared"]) await restA("POST", "/users", { username, password });
   await restA("POST", "/api_key", { name: "shared" });
   await restA("POST", MQTT_USER.replace("/shared", ""), { user_id: "shared", password, is_superuser: true });
   await restA("POST", "/sites", { name: "shared", to_site: ["a/#", "b/#", "c/#"], server: stage.A_MQTT, trust: "plaintext" });
+  await restA("POST", "/cluster/invitations", { name: "invited", topics: ["a/#"], server: stage.A_MQTT, trust: "plaintext" });
   const http = { body: "${payload}", headers: { Authorization: "Bearer t" } };
   await restA("POST", "/cluster/links", { name: "shared", protocol: "http", server: `http://${receiver}/busy`, topics: [], send: ["old/#"], http });
   const rules = (await restA("GET", "/authorization/rules"))[0].files.find(({ file }) => file === "cluster");
@@ -72,7 +75,7 @@ export async function edits(stage) {
 
   await other.context().close();
   await page.goto("about:blank");
-  for (const path of ["/users/bea", "/users/shared", "/api_key/shared", MQTT_USER, RULE_SET, "/sites/shared", LINK]) await restA("DELETE", path);
+  for (const path of ["/users/bea", "/users/shared", "/api_key/shared", MQTT_USER, RULE_SET, "/sites/shared", "/cluster/invitations/invited", LINK]) await restA("DELETE", path);
   await restA(rules ? "PUT" : "DELETE", "/authorization/rules", rules && { text: rules.text });
 }
 

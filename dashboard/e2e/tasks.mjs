@@ -119,6 +119,8 @@ async function invitations({ page, A, restA }) {
   await button("New token south").click();
   await page.locator("dialog [type=submit]").click();
   assert.notEqual(await token(), lost);
+  // The withdrawal names the revision of the new token, so the list must have it.
+  await page.reload();
   await button("Withdraw south").click();
   await confirmed("Withdraw");
   await gone(".invited tr", "south");

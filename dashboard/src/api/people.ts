@@ -1,5 +1,6 @@
 /** REST calls and types for importing MQTT users, resetting passwords and reading a retained message. */
 import { call } from "./client";
+import { writeOver } from "./revisions";
 import type { Retained } from "./types";
 
 export interface ImportPreview {
@@ -35,5 +36,5 @@ function upload<T>(path: string, file: Blob, query = {}): Promise<T> {
 export const people = {
   previewImport: (file: Blob) => upload<ImportPreview>("/preview", file),
   importUsers: (file: Blob, skip: number, limit: number) => upload<{ success: number }>("", file, { skip, limit }),
-  resetPassword: (name: string, new_pwd: string) => call<void>(`/users/${encodeURIComponent(name)}/reset_pwd`, { method: "POST", body: { new_pwd } }),
+  resetPassword: (name: string, revision: number | undefined, new_pwd: string) => writeOver<void>(revision, "POST", `/users/${encodeURIComponent(name)}/reset_pwd`, { new_pwd }),
 };

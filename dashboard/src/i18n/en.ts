@@ -234,7 +234,7 @@ export const en = {
   "settings.undo": "Undo changes",
   "settings.revision": "Revision {revision}",
   "edit.changed": "This has been changed since you opened it. Choose how to continue before you save.",
-  "edit.hidden": "This has been changed since you opened it, in a part that is not shown, such as a password.",
+  "edit.hidden": "This has been changed since you opened it, in a part that this form does not show, such as a password or token.",
   "edit.undone": "Your edits would replace this change.",
   "edit.keep": "Keep my edits",
   "edit.discard": "Discard my edits",

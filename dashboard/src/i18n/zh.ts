@@ -235,7 +235,7 @@ export const zh: Record<keyof typeof en, string> = {
   "settings.undo": "撤销更改",
   "settings.revision": "版本 {revision}",
   "edit.changed": "内容在你打开后已被更改。保存前请先选择如何继续。",
-  "edit.hidden": "内容在你打开后已被更改，更改的部分（如密码）不在此显示。",
+  "edit.hidden": "内容在你打开后已被更改，更改的部分（如密码或令牌）不在此显示。",
   "edit.undone": "你的修改会覆盖这项更改。",
   "edit.keep": "保留我的修改",
   "edit.discard": "放弃我的修改",

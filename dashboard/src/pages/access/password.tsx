@@ -1,10 +1,11 @@
 /** The dialogs for changing one's own password and for resetting that of another user. */
-import { access } from "../../api/access";
+import { access, type User } from "../../api/access";
 import { api } from "../../api/endpoints";
 import { people } from "../../api/people";
 import { t, type Key } from "../../i18n";
 import { expireSession, passwordDialog, session, startSession } from "../../state/session";
 import { toast } from "../../state/toasts";
+import { EditDialog } from "../../ui/editing";
 import { FormDialog, type Spec } from "../../ui/form";
 
 export const passwordProblem = (text: string): Key | undefined => ([...text].length < 8 ? "password.short" : undefined);
@@ -37,16 +38,20 @@ export function PasswordDialog() {
   );
 }
 
-export function ResetPassword({ name, onClose }: { name: string; onClose: () => void }) {
+export function ResetPassword({ user, onSaved, onClose }: { user: User; onSaved: () => void; onClose: () => void }) {
+  const name = user.username;
   return (
-    <FormDialog
+    <EditDialog
       title={t("password.reset")}
       lead={t("password.reset.lead", { name })}
       submit={t("password.reset")}
       onClose={onClose}
-      fields={[{ name: "next", label: "password.new", hint: "password.hint", kind: "new-password", required: true, check: passwordProblem }, AGAIN]}
-      onSubmit={async ({ next }) => {
-        await people.resetPassword(name, next);
+      stored={user}
+      read={() => access.user(name)}
+      fields={(): Spec<"next" | "again">[] => [{ name: "next", label: "password.new", hint: "password.hint", kind: "new-password", required: true, check: passwordProblem }, AGAIN]}
+      save={async ({ next }, base) => {
+        await people.resetPassword(name, base.revision, next);
+        onSaved();
         toast("good", t("password.changed"));
       }}
     />

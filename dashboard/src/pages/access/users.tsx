@@ -22,13 +22,13 @@ const NEW_USER: Spec<"username" | "password">[] = [
 export function Users() {
   const polled = usePoll((signal) => access.users({ signal }), 10_000, ["users"]);
   const [open, setOpen] = useState<Partial<User>>();
-  const [reset, setReset] = useState<string>();
+  const [reset, setReset] = useState<User>();
   const me = session.value?.username;
   const actions = (user: User) => (
     <div class="row-actions">
       <EditButton name={user.username} onClick={() => setOpen(user)} />
       {user.username === me ? null : (
-        <Button small kind="quiet" writes label={`${t("password.reset")} ${user.username}`} onClick={() => setReset(user.username)}>
+        <Button small kind="quiet" writes label={`${t("password.reset")} ${user.username}`} onClick={() => setReset(user)}>
           {t("password.reset")}
         </Button>
       )}
@@ -55,7 +55,7 @@ export function Users() {
           ]}
         />
       </Card>
-      {reset ? <ResetPassword name={reset} onClose={() => setReset(undefined)} /> : null}
+      {reset ? <ResetPassword user={reset} onSaved={polled.refresh} onClose={() => setReset(undefined)} /> : null}
       <Logins />
       {open ? (
         <EditDialog<Partial<User>, "username" | "password" | "role" | "description">

@@ -9,26 +9,26 @@ import { attempt } from "../../ui/attempt";
 import { Card, When } from "../../ui/blocks";
 import { Button, Tag } from "../../ui/controls";
 import { confirm } from "../../ui/dialog";
-import { FormDialog } from "../../ui/form";
+import { EditDialog } from "../../ui/editing";
 import { Table } from "../../ui/table";
 import { daysField } from "./fields";
 import { Command } from "./invitation";
 
 export function Invited({ polled }: { polled: Polled<Page<ClusterInvitation>> }) {
-  const [renewing, setRenewing] = useState<string>();
+  const [renewing, setRenewing] = useState<ClusterInvitation>();
   const [issued, setIssued] = useState<IssuedForCluster & { name: string }>();
   const rows = polled.value?.data.filter((one) => one.status !== "accepted");
-  const withdraw = async (name: string) => {
-    if (!(await confirm(t("invited.withdraw"), t("invited.withdraw.text", { name }), t("invited.withdraw"), true))) return;
-    await attempt(() => invitations.withdraw(name), t("toast.deleted"));
+  const withdraw = async (one: ClusterInvitation) => {
+    if (!(await confirm(t("invited.withdraw"), t("invited.withdraw.text", { name: one.name }), t("invited.withdraw"), true))) return;
+    await attempt(() => invitations.withdraw(one), t("toast.deleted"));
     polled.refresh();
   };
-  const actions = ({ name }: ClusterInvitation) => (
+  const actions = (one: ClusterInvitation) => (
     <div class="row-actions">
-      <Button small kind="quiet" writes label={`${t("sites.replace")} ${name}`} onClick={() => setRenewing(name)}>
+      <Button small kind="quiet" writes label={`${t("sites.replace")} ${one.name}`} onClick={() => setRenewing(one)}>
         {t("sites.replace")}
       </Button>
-      <Button small kind="quiet" writes label={`${t("invited.withdraw")} ${name}`} onClick={() => void withdraw(name)}>
+      <Button small kind="quiet" writes label={`${t("invited.withdraw")} ${one.name}`} onClick={() => void withdraw(one)}>
         {t("invited.withdraw")}
       </Button>
     </div>
@@ -53,13 +53,16 @@ export function Invited({ polled }: { polled: Polled<Page<ClusterInvitation>> })
         </Card>
       ) : null}
       {renewing ? (
-        <FormDialog
-          title={`${t("sites.replace")}: ${renewing}`}
+        <EditDialog
+          title={`${t("sites.replace")}: ${renewing.name}`}
           lead={t("invited.renew.text")}
           submit={t("sites.issue")}
-          fields={[daysField()]}
+          stored={renewing}
+          // A withdrawn invitation gives 404 at the next attempt.
+          read={async () => (await invitations.list({})).data.find((one) => one.name === renewing.name) ?? { ...renewing, revision: 0 }}
+          fields={() => [daysField()]}
           onClose={() => setRenewing(undefined)}
-          onSubmit={async ({ days }) => setIssued({ name: renewing, ...(await invitations.renew(renewing, Number(days) * 86_400).finally(polled.refresh)) })}
+          save={async ({ days }, base) => setIssued({ name: base.name, ...(await invitations.renew(base, Number(days) * 86_400).finally(polled.refresh)) })}
         />
       ) : null}
       {issued ? <Command name={issued.name} token={issued.token} until={issued.expires_at} onClose={() => setIssued(undefined)} /> : null}
