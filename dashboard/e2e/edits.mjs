@@ -56,14 +56,14 @@ export async function edits(stage) {
   const { page, browser, A, restA, password } = stage;
   step("every edit form notices the change of another administrator, and keeps what was typed");
   checkAllFormsAreListed();
-  const receiver = await serve(createServer((_, response) => response.writeHead(503).end()));
+  const receiver = await serve(createServer((_, response) => response.writeHead(500).end()));
   for (const username of ["bea", "shared"]) await restA("POST", "/users", { username, password });
   await restA("POST", "/api_key", { name: "shared" });
   await restA("POST", MQTT_USER.replace("/shared", ""), { user_id: "shared", password, is_superuser: true });
   await restA("POST", "/sites", { name: "shared", to_site: ["a/#", "b/#", "c/#"], server: stage.A_MQTT, trust: "plaintext" });
   await restA("POST", "/cluster/invitations", { name: "invited", topics: ["a/#"], server: stage.A_MQTT, trust: "plaintext" });
   const http = { body: "${payload}", headers: { Authorization: "Bearer t" } };
-  await restA("POST", "/cluster/links", { name: "shared", protocol: "http", server: `http://${receiver}/busy`, topics: [], send: ["old/#"], http });
+  await restA("POST", "/cluster/links", { name: "shared", protocol: "http", server: `http://${receiver}/in`, topics: [], send: ["old/#"], http });
   const rules = (await restA("GET", "/authorization/rules"))[0].files.find(({ file }) => file === "cluster");
   await restA("PUT", "/authorization/rules", { text: ALLOW });
   const other = await openPage(browser, A);
