@@ -277,14 +277,16 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::EnforceRuleSets => Reply::Done(access::enforce_rule_sets(node).await),
         Question::ClearAuthorizationCache => Reply::Done(access::clear_cache(node)),
         Question::CheckConnected(query) => Reply::rows(&access::check_connected(node, query).await),
-        Question::Audit { limit, source, reads } => {
-            let wanted = |entry: &spanmq_api_model::AuditEntry| {
-                source.as_ref().is_none_or(|source| *source == entry.source)
-                    && reads.is_none_or(|reads| reads == entry.is_read())
-            };
-            Reply::rows(&node.audit().newest(*limit, wanted))
-        }
+        Question::Audit { limit, source, reads } => audit(node, *limit, source.as_deref(), *reads),
     }
+}
+
+fn audit(node: &dyn Node, limit: usize, source: Option<&str>, reads: Option<bool>) -> Reply {
+    let wanted = |entry: &spanmq_api_model::AuditEntry| {
+        source.is_none_or(|source| source == entry.source)
+            && reads.is_none_or(|reads| reads == entry.is_read())
+    };
+    Reply::rows(&node.audit().newest(limit, wanted))
 }
 
 /// Applies the present bans. Replies whether this node could catch up with the leader first.
