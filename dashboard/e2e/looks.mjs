@@ -69,5 +69,5 @@ export async function endClient(page, base, address) {
   await page.locator("dialog").getByRole("button", { name: "Disconnect", exact: true }).click();
   await page.locator(".toast", { hasText: "Client disconnected" }).waitFor();
   await client.ended;
-  await page.getByText("No clients.").waitFor();
+  await page.getByText("Nothing matches").waitFor();
 }
