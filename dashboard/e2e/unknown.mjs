@@ -40,6 +40,8 @@ async function laterChanges({ page, base, other, nodes }) {
   await see(".card", "The settings have changed since the last test.");
   await gone(".verdict");
   await page.goto(base);
+  // A trace would list the disabled link as a problem.
+  await other("DELETE", "/cluster/links/south");
 }
 
 async function names({ page, base, other, mqtt }) {

@@ -16,12 +16,6 @@ use super::{SETTLE, leader_and_others};
 
 const PASSWORD: &str = "correct horse";
 
-const LINK: &str =
-    r#"{"name":"NAME","server":"127.0.0.1:1","clientid":"NAME","topics":["t/#"],"enable":false}"#;
-const RULES: &str = r#"{"rules":[{"permission":"deny","action":"all","topic":"unused"}]}"#;
-const BUILT_IN: &str = r#"{"mechanism":"password_based","backend":"built_in_database"}"#;
-const MESSAGE: &str = r#"{"topic":"NAME","payload":"x","qos":1,"retain":true}"#;
-
 /// Non-GET operations that need no Raft commit, and so do not have to fail without a majority.
 const WITHOUT_MAJORITY: &[&str] = &[
     "PUT /cluster/{node}/invite",

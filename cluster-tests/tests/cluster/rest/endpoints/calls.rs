@@ -220,3 +220,12 @@ pub(super) const CALLS: &[(&str, &str, &str, u16)] = &[
     // Log out last, because the other calls need the login session.
     ("POST /logout", "", r#"{"username":"admin"}"#, 0),
 ];
+
+const LINK: &str =
+    r#"{"name":"NAME","server":"127.0.0.1:1","clientid":"NAME","topics":["t/#"],"enable":false}"#;
+
+const MESSAGE: &str = r#"{"topic":"NAME","payload":"x","qos":1,"retain":true}"#;
+
+const RULES: &str = r#"{"rules":[{"permission":"deny","action":"all","topic":"unused"}]}"#;
+
+const BUILT_IN: &str = r#"{"mechanism":"password_based","backend":"built_in_database"}"#;
