@@ -22,7 +22,7 @@ const EDIT_FORMS = [
   { file: "sites/invited.tsx", url: "/cluster-linking", open: "New token invited", first: { days: "7" }, second: { days: "30" }, notice: "does not show" },
   { file: "sites/edit.tsx", url: "/sites", open: "Edit shared", first: { to_site: "a/#\nb/#" }, second: { max_age: "1m" }, notice: "− c/#", path: "/sites/shared", result: { to_site: ["a/#", "b/#"], max_age_s: 60 } },
   { file: "sites/invitation.tsx", url: "/sites", open: "New token shared", first: { to_site: "a/#" }, second: { prefix: "p/" }, notice: "− b/#", path: "/sites/shared", result: { to_site: ["a/#"], prefix: "p/" } },
-  { file: "link/settings.tsx", url: "/cluster-linking/shared?tab=settings", first: { "send.0": "theirs/#" }, second: { username: "mine" }, notice: "+ theirs/#", path: LINK, result: { send: ["theirs/#"], username: "mine" } },
+  { file: "link/settings.tsx", url: "/cluster-linking/shared?tab=settings", first: { "send.0": "theirs/#" }, second: { username: "mine", password: "secret" }, notice: "+ theirs/#", path: LINK, result: { send: ["theirs/#"], username: "mine" } },
   { file: "access/rules.tsx", url: "/rules", within: ".rules", first: { text: `${DENY}\n${ALLOW}` }, second: { text: `%% mine\n${ALLOW}` }, notice: /would replace this change.*\+ \{deny/s },
 ];
 
@@ -106,11 +106,20 @@ async function collide({ page, other, A, restA }, { file, url, open, within = op
   const { see, gone, field, button } = controls(other);
   await see(".conflict:focus", notice);
   await checkAxe(other, `conflict in ${file}`);
+  if (open) await keepsInputOnEscape(other);
   await button("Keep my edits").click();
   await gone(".conflict");
   for (const [name, value] of Object.entries({ ...first, ...second })) assert.equal(await field(name).inputValue(), value, file);
   assert.ok((await submit(other, within)) < 300, file);
   if (path) assert.partialDeepStrictEqual(await restA("GET", path), result);
+}
+
+async function keepsInputOnEscape(page) {
+  const { see, gone } = controls(page);
+  for (const outcome of [see, gone, see, gone]) {
+    await page.keyboard.press("Escape");
+    await outcome("dialog[open]", "You have unsaved changes");
+  }
 }
 
 /** `page` still has the rules from before the other's save. */
@@ -147,7 +156,7 @@ async function ruleSet({ page, other, A, restA }) {
     await controls(one).button("Rules shared").click();
     await controls(one).button("Delete 2").waitFor();
     await controls(one).fill({ filter: `new/${index}` });
-    await one.route(`**${RULE_SET}`, (route) => waiting.push(route) === 2 && Promise.all(waiting.map((it) => it.continue())), { times: 1 });
+    await one.route(`**${RULE_SET}?exact=true`, (route) => waiting.push(route) === 2 && Promise.all(waiting.map((it) => it.continue())), { times: 1 });
   }
   const statuses = await Promise.all(both.map((one) => submit(one, "dialog")));
   assert.deepEqual(statuses.toSorted(), [204, 412]);

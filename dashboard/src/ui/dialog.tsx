@@ -42,6 +42,13 @@ export function Dialog({ title, children, onClose, actions, wide, sticky }: Dial
       ref={box}
       class={wide ? "dialog wide" : "dialog"}
       aria-labelledby={id}
+      // A browser lets a page refuse only one `cancel` for each click, and then closes the dialog anyway.
+      onKeyDown={(event) => {
+        if (event.key !== "Escape" || event.isComposing) return;
+        event.preventDefault();
+        event.stopPropagation();
+        onClose();
+      }}
       onCancel={(event) => {
         event.preventDefault();
         onClose();

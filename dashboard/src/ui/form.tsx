@@ -4,7 +4,7 @@ import { isOutdated } from "../api/revisions";
 import { t, word, type Key } from "../i18n";
 import type { Complaint } from "../model/refusal";
 import { Button } from "./controls";
-import { Dialog } from "./dialog";
+import { confirm, Dialog } from "./dialog";
 import { Field, Input, Secret, Select, type Wiring } from "./fields";
 import type { Children } from "./icons";
 import { useLeaving } from "./leaving";
@@ -111,7 +111,7 @@ function Control({ spec, ...props }: { spec: Spec<string>; wiring: Wiring; value
   return <Secret {...props} autocomplete={spec.kind} />;
 }
 
-/** A form in a dialog, which closes when `onSubmit` succeeds. */
+/** A form in a dialog, which closes when `onSubmit` succeeds. Only its Cancel button discards input without asking. */
 export function FormDialog<N extends string>({ title, lead, cancel, wide = false, onClose, ...form }: Props<N> & { title: string; lead?: string; cancel?: string; wide?: boolean; onClose: () => void }) {
   const [edited, setEdited] = useState(false);
   useLeaving(edited);
@@ -123,8 +123,11 @@ export function FormDialog<N extends string>({ title, lead, cancel, wide = false
     setEdited(true);
     form.onEdit?.(name, value);
   };
+  const dismiss = async () => {
+    if (!edited || (await confirm(title, t("leave.question"), t("leave.yes"), true))) onClose();
+  };
   return (
-    <Dialog title={title} onClose={onClose} wide={wide} sticky>
+    <Dialog title={title} onClose={() => void dismiss()} wide={wide} sticky>
       {lead ? <p class="lead">{lead}</p> : null}
       <Form {...form} closes onEdit={edit} onSubmit={submit}>
         <Button onClick={onClose}>{cancel ?? t("cancel")}</Button>
