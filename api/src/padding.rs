@@ -11,15 +11,22 @@ fn is_padding(char: char) -> bool {
 
 /// Checks the value `name` of the request's `field`, unless the caller has confirmed it.
 pub(crate) fn check(field: &str, name: &str, query: ExactQuery) -> ApiResult<()> {
-    let trimmed = name.trim_matches(is_padding);
-    if trimmed == name || query.exact == Some(true) {
-        return Ok(());
-    }
+    let Some(problem) = problem(name, query) else { return Ok(()) };
     Err(ApiError::bad_request(format!(
-        "{field}: {name:?} begins or ends with a space or an invisible character, so it does not \
-         match {trimmed:?}. Remove that character, or keep it with ?exact=true (--exact on the \
+        "{field}: {problem}. Remove that character, or keep it with ?exact=true (--exact on the \
          command line)."
     )))
+}
+
+/// What is wrong with `name`, without advice.
+pub(crate) fn problem(name: &str, query: ExactQuery) -> Option<String> {
+    let trimmed = name.trim_matches(is_padding);
+    (trimmed != name && query.exact != Some(true)).then(|| {
+        format!(
+            "{name:?} begins or ends with a space or an invisible character, so it does not match \
+             {trimmed:?}"
+        )
+    })
 }
 
 #[cfg(test)]

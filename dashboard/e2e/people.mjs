@@ -92,7 +92,7 @@ async function resetPassword({ page, shared }) {
   await controls(shared).see("dialog", "set by an administrator");
 }
 
-async function importUsers({ page, A2_MQTT }) {
+async function importUsers({ page, restA, A2_MQTT }) {
   const { see, menu, button, field, confirmed, toast } = controls(page);
   step("an import lists the errors of a file first, and its audit record names the users");
   const choose = (rows) => field("file").setInputFiles({ name: "users.csv", mimeType: "text/csv", buffer: Buffer.from(`user_id,password,is_superuser\n${rows}`) });
@@ -104,6 +104,11 @@ async function importUsers({ page, A2_MQTT }) {
   await checkAxe(page, "import of users");
   await choose("pump-1,one,\npump-2,two,true\n");
   await see("dialog .facts", /New users2.*Superusers1/);
+  await restA("POST", "/authentication/password_based:built_in_database/users", { user_id: "pump-1", password: "theirs" });
+  page.expectRefusal("/import_users", 412);
+  await confirmed("Import");
+  await see("dialog .complaint", "since the preview");
+  await see("dialog .facts", /New users1.*replace1/);
   await confirmed("Import");
   await toast("2 users imported");
   await see(".vrow", "pump-2");

@@ -172,6 +172,8 @@ pub struct ImportPreview {
     pub warnings: Vec<String>,
     /// The recommended `limit` for each request of the import.
     pub portion: usize,
+    /// The `If-Match` for each of those requests, which then fails if one of its users has changed.
+    pub revisions: Vec<u64>,
 }
 
 /// An MQTT user to import.

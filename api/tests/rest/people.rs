@@ -84,6 +84,38 @@ fn import_of_a_portion_is_audited_with_its_names_and_counts() {
 }
 
 #[test]
+fn import_that_names_its_preview_undoes_no_later_change() {
+    let rig = Rig::start();
+    let admin = rig.admin();
+    let ann = json!({ "user_id": "ann", "password": "p", "is_superuser": true });
+    let (file, path) = (json!([ann]), format!("{USERS}/ann"));
+    let preview = || {
+        let preview = admin.post(&format!("{IMPORT}/preview?type=auto"), &file).expect(200);
+        preview.json()["revisions"][0].to_string()
+    };
+    let import = |seen: &str| {
+        let headers = [("content-type", "application/json"), ("if-match", seen)];
+        admin.call("POST", &format!("{IMPORT}?type=auto"), Some(file.to_string()), &headers)
+    };
+    let changes: [&dyn Fn(); 3] = [
+        &|| drop(admin.post(USERS, &ann).expect(201)),
+        &|| drop(admin.put(&path, &json!({ "is_superuser": false })).expect(200)),
+        &|| drop(admin.delete(&path).expect(204)),
+    ];
+    for change in changes {
+        let seen = preview();
+        change();
+        let before = admin.get(&path).text;
+        import(&seen).refused(412, "PRECONDITION_FAILED");
+        assert_eq!(admin.get(&path).text, before);
+    }
+    let seen = preview();
+    admin.post(USERS, &json!({ "user_id": "other", "password": "p" })).expect(201);
+    import(&seen).expect(200);
+    import(&preview()).expect(200);
+}
+
+#[test]
 fn login_learns_its_new_role_and_ends_with_a_password_reset() {
     let rig = Rig::start();
     let admin = with_admin(&rig);

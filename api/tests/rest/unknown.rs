@@ -49,9 +49,21 @@ fn name_with_a_pasted_space_is_refused_unless_it_is_confirmed() {
     let rig = Rig::start();
     let http = rig.admin();
     let users = "/authentication/password_based:built_in_database/users";
+    let import = "/authentication/password_based:built_in_database/import_users";
+    let deny = json!({ "permission": "deny", "action": "all", "topic": "#" });
     for (path, body, status) in [
         ("/banned", json!({ "as": "clientid", "who": "dev-1 " }), 200),
         (users, json!({ "user_id": " dev-1", "password": "secret" }), 201),
+        (
+            import,
+            json!([{ "user_id": "dev-1\t", "password_hash": "00".repeat(32), "salt": "s" }]),
+            200,
+        ),
+        (
+            "/authorization/sources/built_in_database/rules/clients",
+            json!([{ "clientid": "dev-1 ", "rules": [deny] }]),
+            204,
+        ),
     ] {
         let refusal = http.post(path, &body).refused(400, "BAD_REQUEST").message();
         assert!(refusal.contains("does not match \"dev-1\""), "{refusal}");

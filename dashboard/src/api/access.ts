@@ -136,7 +136,7 @@ export const access = {
     }),
   /** An empty list removes the set. */
   saveRuleSet: (owner: Owner, revision: number, rules: Rule[]) =>
-    rules.length === 0 ? remove(setOf(owner), revision) : writeOver<void>(revision, owner.scope === "all" ? "POST" : "PUT", setOf(owner), { rules }),
+    rules.length === 0 ? remove(setOf(owner), revision) : writeOver<void>(revision, owner.scope === "all" ? "POST" : "PUT", setOf(owner), { rules }, { exact: true }),
   check: (query: Record<string, string>, o: Call) => call<Decision>("/authorization/check", { ...o, query }),
 
   audit: (reads: boolean | undefined, o: Call) => call<AuditEntry[]>("/audit", { ...o, query: { limit: 1000, reads } }),

@@ -4,8 +4,8 @@ import { call, Refusal } from "./client";
 /** Revision 0 stands for something that did not exist. */
 export const ifMatch = (revision = 0) => ({ "if-match": `"${revision}"` });
 
-export const writeOver = <T>(revision: number | undefined, method: "PUT" | "POST" | "DELETE", path: string, body?: unknown) =>
-  call<T>(path, { method, body, headers: ifMatch(revision) });
+export const writeOver = <T>(revision: number | undefined, method: "PUT" | "POST" | "DELETE", path: string, body?: unknown, query = {}) =>
+  call<T>(path, { method, body, query, headers: ifMatch(revision) });
 
 /** Whether a write was refused because of a change that its author has not seen. */
 export const isOutdated = (error: unknown): boolean => error instanceof Refusal && error.status === 412;

@@ -19,5 +19,6 @@ export const enPeople = {
   "import.superusers": "Superusers",
   "import.failed": "Correct {count} {count:error/errors}, then choose the file again.",
   "import.progress": "{done} of {total} imported",
+  "import.outdated": "Somebody has changed, added or deleted a user of this file since the preview. Import again to replace that change.",
   "import.done": "{count} {count:user/users} imported",
 };

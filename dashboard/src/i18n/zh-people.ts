@@ -21,5 +21,6 @@ export const zhPeople: Record<keyof typeof enPeople, string> = {
   "import.superusers": "超级用户",
   "import.failed": "请改正 {count} 个错误后重新选择文件。",
   "import.progress": "已导入 {done} / {total}",
+  "import.outdated": "预览之后，有人更改、添加或删除了此文件中的用户。再次导入将覆盖该更改。",
   "import.done": "已导入 {count} 个用户",
 };

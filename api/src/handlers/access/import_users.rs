@@ -1,25 +1,29 @@
 //! `/authentication/{id}/import_users`: adds or replaces many MQTT users in one request, or tells
 //! what that would do. Both read the file in the same way, so a preview has the import's errors.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
 use actix_web::http::header::CONTENT_TYPE;
 use actix_web::{FromRequest as _, HttpMessage as _, HttpRequest, HttpResponse, web};
 use serde_json::{Value, json};
 use spanmq_access::{ImportError, ImportKind, User, UserEntry, read_users, user_file_warning};
 use spanmq_api_model::{
-    ImportPortion, ImportPreview, ImportUsersQuery, ImportedUsers, UserToImport,
+    ExactQuery, ImportPortion, ImportPreview, ImportUsersQuery, ImportedUsers, UserToImport,
 };
-use spanmq_state::{AccessKind, Command, State};
+use spanmq_state::command::AccessReply;
+use spanmq_state::{AccessKind, Command, Reply, Revision, State};
 
 use super::mqtt_users::{USER_ID_BYTES_MAX, check_id, check_password};
 use super::{blocking, check_room};
 use crate::audit::AuditBody;
 use crate::body::{self, Body};
-use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::question::{Question, ask_all};
 use crate::records::{mqtt_name, put_command};
+use crate::revisions::Seen;
 use crate::shared::Shared;
 use crate::table::{Table, op};
+use crate::{copies, padding};
 
 /// Maximum number of plain passwords in a request. With argon2id, each takes about 20 ms.
 const PASSWORDS_MAX: usize = 1_000;
@@ -40,6 +44,8 @@ pub(super) fn endpoints(table: &mut Table) {
         op("mqtt users", summary)
             .query::<ImportUsersQuery>()
             .query::<ImportPortion>()
+            .query::<ExactQuery>()
+            .conditional()
             .body_list::<UserToImport>()
             .json::<ImportedUsers>(200)
             .fails(&[404, 503]),
@@ -50,6 +56,7 @@ pub(super) fn endpoints(table: &mut Table) {
         "/authentication/{id}/import_users/preview",
         op("mqtt users", "Lists the errors and effects of an import, and changes nothing.")
             .query::<ImportUsersQuery>()
+            .query::<ExactQuery>()
             .body_list::<UserToImport>()
             .json::<ImportPreview>(200)
             .fails(&[404, 503]),
@@ -68,12 +75,13 @@ struct Upload {
 async fn import(
     shared: web::Data<Shared>,
     id: web::Path<String>,
-    (query, portion): (web::Query<ImportUsersQuery>, web::Query<ImportPortion>),
+    (query, exact): (web::Query<ImportUsersQuery>, web::Query<ExactQuery>),
+    (portion, seen): (web::Query<ImportPortion>, Seen),
     request: HttpRequest,
     payload: web::Payload,
 ) -> ApiResult<HttpResponse> {
     let Upload { entries, errors, warning, .. } =
-        upload(&shared, &id, &query, &request, payload).await?;
+        upload(&shared, &id, (&query, *exact), &request, payload).await?;
     if let Some(warning) = warning {
         tracing::warn!(warning, "a file of users to import is probably mistaken");
     }
@@ -83,7 +91,14 @@ async fn import(
     let (skip, limit) = (portion.skip.unwrap_or(0), portion.limit.unwrap_or(usize::MAX));
     let mut users = hashed(&shared, entries.into_iter().skip(skip).take(limit).collect()).await?;
     let total = users.len();
+    if seen.0.is_some() {
+        // The preview may have come from a node that is ahead of this one.
+        shared.node.barrier().await?;
+    }
     let state = shared.node.get(State::clone);
+    if seen.0.is_some_and(|seen| seen != revision_of_portion(&state, &users)) {
+        return Err(changed_since_preview("Nothing of this portion was imported"));
+    }
     users.retain(|user| !is_copy(&state, user));
     let replaced = users.iter().filter(|user| exists(&state, user)).count();
     check_room(&state, users.len() - replaced)?;
@@ -91,25 +106,54 @@ async fn import(
     let result = ImportedUsers { total, success, replaced, skipped, failed: 0 };
     // Before the commit, because one that fails without a quorum may still take effect.
     request.extensions_mut().insert(audit_body(&users, &result));
-    let put = |user: &User| {
-        put_command(AccessKind::User, mqtt_name(&user.user_id), user.to_record(), false, None)
-    };
     if !users.is_empty() {
-        shared.node.propose(users.iter().map(put).map(Command::Access).collect()).await?;
-        ask_all(&*shared.node, &Question::CatchUp).await;
+        store(&shared, &users, seen.0.map(|_| &state)).await?;
     }
     Ok(HttpResponse::Ok().json(result))
+}
+
+/// With `over`, a user is stored only if its record is still as in that state.
+async fn store(shared: &Shared, users: &[User], over: Option<&State>) -> ApiResult<()> {
+    let put = |user: &User| {
+        let expected = over.and_then(|state| revision_of(state, user));
+        let (name, is_new) = (mqtt_name(&user.user_id), over.is_some() && expected.is_none());
+        Command::Access(put_command(AccessKind::User, name, user.to_record(), is_new, expected))
+    };
+    let replies = shared.node.propose(users.iter().map(put).collect()).await?.replies;
+    ask_all(&*shared.node, &Question::CatchUp).await;
+    match replies.iter().all(|it| matches!(it, Reply::Access(AccessReply::Done { .. }))) {
+        true => Ok(()),
+        false => Err(changed_since_preview("Only the others of this portion were imported")),
+    }
+}
+
+fn changed_since_preview(result: &str) -> ApiError {
+    let message = format!(
+        "A user of this file was changed, added or deleted after the preview. {result}. Preview the \
+         file again."
+    );
+    ApiError::new(412, "PRECONDITION_FAILED", message)
+}
+
+/// A number that changes when one of `users` is changed, added or deleted.
+fn revision_of_portion<'a>(state: &State, users: impl IntoIterator<Item = &'a User>) -> Revision {
+    let mut hasher = DefaultHasher::new();
+    for user in users {
+        revision_of(state, user).hash(&mut hasher);
+    }
+    // JavaScript's numbers have 53 bits.
+    hasher.finish() >> 11
 }
 
 async fn preview(
     shared: web::Data<Shared>,
     id: web::Path<String>,
-    query: web::Query<ImportUsersQuery>,
+    (query, exact): (web::Query<ImportUsersQuery>, web::Query<ExactQuery>),
     request: HttpRequest,
     payload: web::Payload,
 ) -> ApiResult<HttpResponse> {
     let Upload { kind, entries, mut errors, warning } =
-        upload(&shared, &id, &query, &request, payload).await?;
+        upload(&shared, &id, (&query, *exact), &request, payload).await?;
     let state = shared.node.get(State::clone);
     let local = entries.iter().map(|entry| &entry.user).filter(|user| !is_copy(&state, user));
     let users = Vec::from_iter(local);
@@ -125,6 +169,8 @@ async fn preview(
     });
     let (failed, is_plain) = (errors.len(), kind == ImportKind::Plain);
     errors.truncate(ERRORS_MAX);
+    let portion = if is_plain { PASSWORDS_PER_PORTION } else { entries.len().max(1) };
+    let revision = |part: &[UserEntry]| revision_of_portion(&state, part.iter().map(|it| &it.user));
     Ok(HttpResponse::Ok().json(ImportPreview {
         kind: if is_plain { "plain" } else { "hash" }.to_owned(),
         total: entries.len(),
@@ -135,7 +181,8 @@ async fn preview(
         failed,
         errors,
         warnings: warning.into_iter().chain(shadowed).collect(),
-        portion: if is_plain { PASSWORDS_PER_PORTION } else { entries.len().max(1) },
+        portion,
+        revisions: entries.chunks(portion).map(revision).collect(),
     }))
 }
 
@@ -143,8 +190,12 @@ fn is_copy(state: &State, user: &User) -> bool {
     copies::source_by_name(state, &mqtt_name(&user.user_id)).is_some()
 }
 
+fn revision_of(state: &State, user: &User) -> Option<Revision> {
+    state.access().get(AccessKind::User, &mqtt_name(&user.user_id)).map(|record| record.revision)
+}
+
 fn exists(state: &State, user: &User) -> bool {
-    state.access().get(AccessKind::User, &mqtt_name(&user.user_id)).is_some()
+    revision_of(state, user).is_some()
 }
 
 /// The counts of an import, and as many names as fit. Superusers have a list of their own, so that
@@ -170,7 +221,7 @@ fn audit_body(users: &[User], result: &ImportedUsers) -> AuditBody {
 async fn upload(
     shared: &Shared,
     id: &str,
-    query: &ImportUsersQuery,
+    (query, exact): (&ImportUsersQuery, ExactQuery),
     request: &HttpRequest,
     payload: web::Payload,
 ) -> ApiResult<Upload> {
@@ -185,13 +236,14 @@ async fn upload(
         Some("auto") => None,
         Some(_) => return Err(ApiError::bad_request("type: use hash, plain or auto")),
     };
-    let scheme = shared.node.import_scheme();
+    let (scheme, state) = (shared.node.import_scheme(), shared.node.get(State::clone));
     blocking(move || {
         let is_guessed = kind.is_none();
         let kind = kind.unwrap_or_else(|| ImportKind::of(&text));
         let (mut entries, mut errors) = (Vec::new(), Vec::new());
         for entry in read_users(&text, kind, &scheme, rand::random) {
-            match entry.map_err(|error| describe(&error, is_guessed)).and_then(checked) {
+            let entry = entry.map_err(|error| describe(&error, is_guessed));
+            match entry.and_then(|entry| checked(entry, &state, exact)) {
                 Ok(entry) => entries.push(entry),
                 Err(error) => errors.push(error),
             }
@@ -251,10 +303,17 @@ async fn hashed(shared: &Shared, entries: Vec<UserEntry>) -> ApiResult<Vec<User>
     Ok(users)
 }
 
-fn checked(entry: UserEntry) -> Result<UserEntry, String> {
+fn checked(entry: UserEntry, state: &State, exact: ExactQuery) -> Result<UserEntry, String> {
     let place = entry.place;
     if entry.user.user_id.len() > USER_ID_BYTES_MAX {
         return Err(format!("{place}: user_id: use 1 to {USER_ID_BYTES_MAX} bytes"));
+    }
+    if let Some(problem) = padding::problem(&entry.user.user_id, exact)
+        && !exists(state, &entry.user)
+    {
+        return Err(format!(
+            "{place}: {problem}; remove that character, or add this user separately first"
+        ));
     }
     if let Some(password) = &entry.password {
         check_password(password.expose()).map_err(|it| format!("{place}: {}", it.message))?;

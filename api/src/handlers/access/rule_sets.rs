@@ -6,7 +6,7 @@ use actix_web::web::{Data, Path, Query};
 use serde_json::Value;
 use spanmq_access::RuleOwner;
 use spanmq_api_model::{
-    BoolOrWord, ClientRulesQuery, OwnedRules, OwnedRulesQuery, PageQuery, RulesForAll,
+    BoolOrWord, ClientRulesQuery, ExactQuery, OwnedRules, OwnedRulesQuery, PageQuery, RulesForAll,
     UserRulesQuery,
 };
 use spanmq_state::command::{AccessCommand, AccessReply};
@@ -14,7 +14,6 @@ use spanmq_state::{Access, AccessKind, AccessRecord, Command, Reply, State, Subj
 
 use super::{blocking, check_room, result_of};
 use crate::body::{self, Body, Rows};
-use crate::copies;
 use crate::error::{ApiError, ApiResult};
 use crate::paging::Paging;
 use crate::question::{Question, ask_all};
@@ -22,6 +21,7 @@ use crate::revisions::{Seen, etag, tagged};
 use crate::rule_sets::{self as stored, Checked, Scope};
 use crate::shared::Shared;
 use crate::table::{Op, Table, op};
+use crate::{copies, padding};
 
 const USERS: &str = "/authorization/sources/built_in_database/rules/users";
 const USER: &str = "/authorization/sources/built_in_database/rules/users/{username}";
@@ -67,9 +67,11 @@ pub(super) fn endpoints(table: &mut Table) {
 
 fn named_endpoints(table: &mut Table, scope: Scope, many: &'static str, one: &'static str) {
     let adding = writing("Adds the rules of several names. Fails if one of them has rules.");
-    table.post(many, adding.body_list::<OwnedRules>(), move |shared, Rows(sets)| {
-        add(shared, scope, sets)
-    });
+    table.post(
+        many,
+        adding.query::<ExactQuery>().body_list::<OwnedRules>(),
+        move |shared, Query(exact), Rows(sets)| add(shared, scope, exact, sets),
+    );
     table.get(
         one,
         reading("Shows the rules of one name.").fails(&[404]),
@@ -79,10 +81,11 @@ fn named_endpoints(table: &mut Table, scope: Scope, many: &'static str, one: &'s
         one,
         writing("Adds or replaces the rules of one name.")
             .conditional()
+            .query::<ExactQuery>()
             .body::<OwnedRules>()
             .fails(&[404]),
-        move |shared, name: Path<String>, seen, Body(set)| {
-            replace(shared, scope, name.into_inner(), seen, set)
+        move |shared, name: Path<String>, seen, Query(exact), Body(set)| {
+            replace(shared, scope, name.into_inner(), (seen, exact), set)
         },
     );
     table.delete(
@@ -176,19 +179,26 @@ async fn show(
     Ok(tagged(set.revision, set))
 }
 
-async fn add(shared: Data<Shared>, scope: Scope, sets: Vec<OwnedRules>) -> ApiResult<HttpResponse> {
-    store(&shared, true, Seen::default(), move |rules_max| Checked::list(scope, &sets, rules_max))
-        .await
+async fn add(
+    shared: Data<Shared>,
+    scope: Scope,
+    exact: ExactQuery,
+    sets: Vec<OwnedRules>,
+) -> ApiResult<HttpResponse> {
+    store(&shared, true, (Seen::default(), exact), move |rules_max| {
+        Checked::list(scope, &sets, rules_max)
+    })
+    .await
 }
 
 async fn replace(
     shared: Data<Shared>,
     scope: Scope,
     name: String,
-    seen: Seen,
+    (seen, exact): (Seen, ExactQuery),
     set: OwnedRules,
 ) -> ApiResult<HttpResponse> {
-    store(&shared, false, seen, move |rules_max| {
+    store(&shared, false, (seen, exact), move |rules_max| {
         Ok(vec![Checked::one(scope, &set, Some(&name), rules_max)?])
     })
     .await
@@ -202,7 +212,7 @@ async fn replace_all(
     let sets = if body.is_array() { body::rows(body)? } else { vec![body::checked(body)?] };
     let [set] = <[OwnedRules; 1]>::try_from(sets)
         .map_err(|_| ApiError::bad_request("The body: expected one object with all rules"))?;
-    replace(shared, Scope::All, String::new(), seen, set).await
+    replace(shared, Scope::All, String::new(), (seen, ExactQuery::default()), set).await
 }
 
 /// Stores rule sets in one Raft entry. `check` validates them, given the value of `max_rules`. `seen`
@@ -210,7 +220,7 @@ async fn replace_all(
 async fn store(
     shared: &Shared,
     create_only: bool,
-    seen: Seen,
+    (seen, exact): (Seen, ExactQuery),
     check: impl FnOnce(u32) -> Result<Vec<Checked>, String> + Send + 'static,
 ) -> ApiResult<HttpResponse> {
     let database = shared.node.access_rules().database.ok_or_else(|| {
@@ -220,7 +230,7 @@ async fn store(
     })?;
     let invalid = |why| ApiError::bad_request(format!("Field {why}"));
     let sets = blocking(move || check(database.max_rules).map_err(invalid)).await?;
-    shared.node.get(|state| check_can_store(state, &sets, create_only))?;
+    shared.node.get(|state| check_can_store(state, &sets, create_only, exact))?;
     let mut warnings = sets.iter().flat_map(|set| &set.warnings);
     if let Some(first) = warnings.next() {
         tracing::warn!(?first, more = warnings.count(), "an access rule is probably mistaken");
@@ -242,14 +252,21 @@ async fn store(
     }
 }
 
-fn check_can_store(state: &State, sets: &[Checked], create_only: bool) -> ApiResult<()> {
-    let existing = Vec::from_iter(
-        sets.iter().filter(|set| state.access().get(AccessKind::Acl, &set.name).is_some()),
-    );
+fn check_can_store(
+    state: &State,
+    sets: &[Checked],
+    create_only: bool,
+    exact: ExactQuery,
+) -> ApiResult<()> {
+    let (existing, new): (Vec<_>, Vec<_>) =
+        sets.iter().partition(|set| state.access().get(AccessKind::Acl, &set.name).is_some());
+    for name in new.iter().filter_map(|set| RuleOwner::parse(&set.name)?.name()) {
+        padding::check("The rule set's name", name, exact)?;
+    }
     existing.iter().try_for_each(|set| check_is_local(state, &set.name))?;
     match existing.first() {
         Some(set) if create_only => Err(exists(&set.name, "Nothing was changed")),
-        _ => check_room(state, sets.len() - existing.len()),
+        _ => check_room(state, new.len()),
     }
 }
 

@@ -1,6 +1,7 @@
 /** Imports MQTT users from a file. The server reads it, first for a preview and then in portions. */
 import { useState } from "preact/hooks";
 import { people } from "../../api/people";
+import { isOutdated } from "../../api/revisions";
 import { t } from "../../i18n";
 import { usePoll } from "../../state/poll";
 import { toast } from "../../state/toasts";
@@ -43,12 +44,13 @@ function ImportUsers({ onClose, onImported }: { onClose: () => void; onImported:
     try {
       for (; skip < preview.total; skip += preview.portion) {
         setRun({ done: skip, busy: true, problem: "" });
-        await people.importUsers(file, skip, preview.portion);
+        await people.importUsers(file, skip, preview.portion, preview.revisions[skip / preview.portion]);
       }
       toast("good", t("import.done", { count: preview.total - preview.skipped }));
       onClose();
     } catch (failure) {
-      setRun({ done: skip, busy: false, problem: sayError(failure) });
+      setRun({ done: skip, busy: false, problem: isOutdated(failure) ? t("import.outdated") : sayError(failure) });
+      refresh();
     }
     onImported();
   };

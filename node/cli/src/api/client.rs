@@ -229,8 +229,8 @@ impl Client {
         self.post_if(path, body, None)
     }
 
-    /// Sends `text` as the only file of a form.
-    pub(crate) fn upload(&self, path: &str, text: &str) -> ApiResult {
+    /// Sends `text` as the only file of a form. `seen` is as for [`Self::put_if`].
+    pub(crate) fn upload(&self, path: &str, text: &str, seen: Option<u64>) -> ApiResult {
         let boundary = format!("{:032x}", rand::random::<u128>());
         let form = format!(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"filename\"\r\n\r\n\
@@ -238,7 +238,7 @@ impl Client {
         );
         let request = self.agent.post(format!("{}{path}", self.base));
         let request = request.content_type(format!("multipart/form-data; boundary={boundary}"));
-        self.read_response(request.header("authorization", &self.authorization).send(form))
+        self.read_response(self.conditional(request, seen).send(form))
     }
 
     pub(crate) fn delete(&self, path: &str) -> ApiResult {

@@ -78,6 +78,9 @@ Examples:
 pub(crate) struct SetArgs {
     /// Rule file; `-` reads standard input
     pub file: PathBuf,
+    /// Keep spaces at the start or end of the username or client ID
+    #[arg(long)]
+    pub exact: bool,
     #[command(flatten)]
     pub seen: RevisionArgs,
     #[command(flatten)]
@@ -169,7 +172,7 @@ fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let text = super::link::settings::read(&args.file)?;
     if let Some(owner) = args.owner.get() {
-        return rule_sets::set(owner, (&args.file, &text), args.seen.revision, remote);
+        return rule_sets::set(owner, args, &text, remote);
     }
     let body = json!({ "text": text });
     let nodes = Client::new(remote)?.put_if("/authorization/rules", &body, args.seen.revision)?;

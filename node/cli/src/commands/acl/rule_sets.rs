@@ -1,13 +1,12 @@
 //! `spanmq acl ls | set | rm` for the rules of one user, one client ID or all clients.
 
-use std::path::Path;
-
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 use spanmq_access::RuleOwner;
 
+use super::SetArgs;
 use crate::Exit;
-use crate::api::client::{Client, segment};
+use crate::api::client::{Client, segment, with_exact};
 use crate::api::paging::{PagingArgs, list_rows};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
@@ -100,10 +99,11 @@ pub(super) fn show(owner: RuleOwner<'_>, remote: &RemoteArgs) -> Result<Exit, Fa
 /// Replaces a set by a list of rules, or by the rules in the JSON output of [`show`].
 pub(super) fn set(
     owner: RuleOwner<'_>,
-    (file, text): (&Path, &str),
-    seen: Option<u64>,
+    args: &SetArgs,
+    text: &str,
     remote: &RemoteArgs,
 ) -> Result<Exit, Failure> {
+    let (file, seen) = (&args.file, args.seen.revision);
     let given: Value = serde_json::from_str(text).map_err(|error| {
         let example = json!([{ "permission": "allow", "action": "all", "topic": "a/#" }]);
         Failure::new(
@@ -115,7 +115,7 @@ pub(super) fn set(
         (Client::new(remote)?, json!({ "rules": given.get("rules").unwrap_or(&given) }));
     match owner {
         RuleOwner::All => client.post_if(&path(owner), &body, seen)?,
-        _ => client.put_if(&path(owner), &body, seen)?,
+        _ => client.put_if(&with_exact(&path(owner), args.exact), &body, seen)?,
     };
     show(owner, remote)
 }

@@ -46,7 +46,7 @@ pub(super) fn run_import(args: &ImportArgs, remote: &RemoteArgs) -> Result<Exit,
     };
     let text = text.map_err(|error| Failure::new(Exit::Failed, format!("{name}: {error}")))?;
     let client = Client::at(&Target::of(remote)?, remote.timeout.max(TIMEOUT_MIN))?;
-    let preview = client.upload(&format!("{IMPORT}/preview?type=auto"), &text)?;
+    let preview = client.upload(&format!("{IMPORT}/preview?type=auto"), &text, None)?;
     if args.dry_run && remote.output != Format::Table {
         out::document(&preview, remote.output);
     }
@@ -92,11 +92,13 @@ fn check(name: &str, preview: &Value) -> Result<(), Failure> {
 fn send(client: &Client, text: &str, preview: &Value) -> Result<Value, Failure> {
     let (total, limit) = (count(preview, "total"), count(preview, "portion").max(1));
     let (mut stored, mut replaced, mut progress) = (0, 0, Progress::new());
-    for skip in (0..total.div_ceil(limit)).map(|number| number * limit) {
+    for (number, revision) in (0..).zip(items(&preview["revisions"])) {
+        let skip = number * limit;
         progress.update(|| format!("imported {skip} of {total} users"));
-        let sent = client.upload(&format!("{IMPORT}?type=auto&skip={skip}&limit={limit}"), text);
+        let path = format!("{IMPORT}?type=auto&skip={skip}&limit={limit}");
+        let sent = client.upload(&path, text, revision.as_u64());
         let done = sent.inspect_err(|_| {
-            out::notice(format!("{skip} of {total} users are imported; repeat it with --yes"));
+            out::notice(format!("{skip} of {total} users are imported; repeat the command"));
         })?;
         stored += count(&done, "success");
         replaced += count(&done, "override");
