@@ -68,7 +68,11 @@ impl Backlogs {
         loop {
             let mut survey = broker.survey_backlogs().await;
             linking.backlogs().into_iter().chain(peers.backlogs()).for_each(|it| survey.add(it));
-            if let Some(end) = crowding.end(now_ms(), space.outlook()) {
+            let mut outlook = space.outlook();
+            if !space.ledger().may_be_largest(survey.largest_bytes()) {
+                outlook.disk.room = u64::MAX;
+            }
+            if let Some(end) = crowding.end(now_ms(), outlook) {
                 survey.end_room(end);
             }
             self.publish(survey);

@@ -143,7 +143,8 @@ impl Crowding {
             // A backlog that is held stays about one margin from the end, and may be a little below that.
             let left = it.left().saturating_sub(2 * it.margin());
             // Below their base sizes, backlogs need no room.
-            growth.end(now_ms, limit, it.used, left).filter(|_| left > 0 || it.surplus > 0)
+            let can_end = it.room < u64::MAX && (left > 0 || it.surplus > 0);
+            growth.end(now_ms, limit, it.used, left).filter(|_| can_end)
         };
         End::first([
             end(&mut self.0.disk, Limit::Disk, outlook.disk),
@@ -228,6 +229,12 @@ impl Survey {
         if new.end.is_some() {
             rank(&mut self.ending, new, |it| it.end);
         }
+    }
+
+    /// The size of the largest backlog.
+    #[must_use]
+    pub fn largest_bytes(&self) -> u64 {
+        self.largest.first().map_or(0, |it| it.size.bytes)
     }
 
     /// Notes when the node's room ends. The backlog that takes most of it loses its messages then.

@@ -58,6 +58,7 @@ struct Limit {
     cut: u64,
     cut_for_share: u64,
     left: u64,
+    largest: u64,
     is_crowded: bool,
 }
 

@@ -122,4 +122,5 @@ fn room_ends_at_the_rate_at_which_it_is_used_and_only_for_a_surplus() {
     };
     assert_eq!((at(0, 6_400, 0, 0), at(1, 6_400, 100, 100)), (None, Some(61)));
     assert_eq!((at(2, 6_400, 6_290, 6_290), at(3, 0, 6_290, 0)), (Some(0), None));
+    assert_eq!(at(4, u64::MAX, 6_300, 6_300), None, "another node's backlog gives way");
 }

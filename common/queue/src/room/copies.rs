@@ -34,6 +34,8 @@ pub struct MirrorLimit {
     pub cut_for_share: u64,
     /// The bytes by which the backlogs on its disk may still grow, together.
     pub left: u64,
+    /// The size of the largest known backlog on that disk, which gives way first.
+    pub largest: u64,
     /// Whether the journals must be cleaned eagerly.
     pub is_crowded: bool,
 }
@@ -49,6 +51,7 @@ impl MirrorLimit {
             cut: self.cut.max(other.cut).min(cut_for_share),
             cut_for_share,
             left: self.left.min(other.left),
+            largest: if self.left <= other.left { self.largest } else { other.largest },
             is_crowded: self.is_crowded || other.is_crowded,
         }
     }
@@ -59,6 +62,8 @@ impl MirrorLimit {
 pub struct Copies {
     /// The backlogs in the journals that this node mirrors.
     mirrored: BTreeMap<u64, Vec<Backlog>>,
+    /// The live data of those journals.
+    live_bytes: BTreeMap<u64, u64>,
     /// The limits of the homes that it serves.
     limits: BTreeMap<u64, MirrorLimit>,
 }
@@ -73,6 +78,14 @@ impl Copies {
         match backlogs {
             [] => self.mirrored.remove(&home),
             _ => self.mirrored.insert(home, backlogs.iter().map(stored).collect()),
+        };
+    }
+
+    /// Replaces the size of the live data of a home that this node mirrors.
+    pub fn set_live_bytes(&mut self, home: u64, bytes: u64) {
+        match bytes {
+            0 => self.live_bytes.remove(&home),
+            _ => self.live_bytes.insert(home, bytes),
         };
     }
 
@@ -128,6 +141,7 @@ impl Ledger {
             cut: cut(outlook.room),
             cut_for_share: cut(disk.bytes_max),
             left: outlook.left(),
+            largest: outlook.largest,
             is_crowded: outlook.is_crowded(),
         }
     }
@@ -140,9 +154,27 @@ impl Ledger {
         if own.map(|it| it.taken.disk.bytes).max().unwrap_or(0) < outlook.disk.largest {
             outlook.disk.room = u64::MAX;
         }
-        let ends = self.copies.limits.values().map(|it| outlook.disk.used.saturating_add(it.left));
+        // A mirror knows an earlier size, and a backlog may have been cut since.
+        let largest = self.largest_with_surplus();
+        let is_largest = |it: &&MirrorLimit| largest.is_some_and(|own| own >= it.largest / 8 * 7);
+        let limits = self.copies.limits.values().filter(is_largest);
+        let ends = limits.map(|it| outlook.disk.used.saturating_add(it.left));
         outlook.disk.room = ends.fold(outlook.disk.room, u64::min);
         outlook
+    }
+
+    /// Whether the node's largest backlog, of this size, may be the largest on its disk. The ledger does not
+    /// know the backlogs below their base size, so it takes each copy of a journal for one of them.
+    #[must_use]
+    pub fn may_be_largest(&self, bytes: u64) -> bool {
+        self.largest_with_surplus().is_some()
+            || self.copies.live_bytes.values().all(|it| *it <= bytes)
+    }
+
+    /// The size on disk of the node's largest backlog beyond its base size.
+    fn largest_with_surplus(&self) -> Option<u64> {
+        let own = self.reports.values().flat_map(|it| &it.backlogs).map(|it| it.taken.disk);
+        own.filter(|it| it.surplus > 0).map(|it| it.bytes).max()
     }
 }
 
@@ -235,7 +267,21 @@ mod tests {
         assert_eq!(node.own_outlook(facts).disk.left(), 2_000);
         node.copies.set_mirrored(2, &[taken(5_000)]);
         assert_eq!(node.own_outlook(facts).disk.room, u64::MAX);
-        node.copies.set_limit(1, Some(answer(&[9_500], i64::MAX)));
+        node.copies.set_limit(1, Some(answer(&[3_000, 3_000, 2_000, 1_500], i64::MAX)));
         assert_eq!(node.own_outlook(facts).disk.left(), 500);
+        node.copies.set_limit(1, Some(answer(&[3_000, 6_500], i64::MAX)));
+        assert_eq!(node.own_outlook(facts).disk.room, u64::MAX);
+    }
+
+    #[test]
+    fn small_backlog_expects_no_end_from_the_copy_of_a_larger_one() {
+        let (mut node, facts) = (Ledger::default(), disk(1_000, i64::MAX));
+        node.copies.set_live_bytes(2, 900);
+        assert!(!node.may_be_largest(100) && node.may_be_largest(950));
+        node.copies.set_limit(1, Some(answer(&[9_500], i64::MAX)));
+        assert_eq!(node.own_outlook(facts).disk.left(), 9_000, "a mirror limits only a surplus");
+        node.copies.set_live_bytes(2, 8_000);
+        settle(&mut node, &[(1, 1_500)]);
+        assert!(node.may_be_largest(1_500), "the copy has listed no surplus");
     }
 }

@@ -40,6 +40,7 @@ impl MirroredJournal {
         let live = signed(used.live_bytes).min(self.file_bytes);
         self.space.queue(live - std::mem::replace(&mut self.live_bytes, live));
         ledger.copies.set_mirrored(self.home, &used.backlogs);
+        ledger.copies.set_live_bytes(self.home, used.live_bytes);
         let limit = ledger.mirror_limit(self.space.facts());
         self.space.0.is_crowded.store(limit.is_crowded, Relaxed);
         limit
