@@ -1,4 +1,4 @@
-//! The records of balancing and of failures, which are JSON values among the replicated settings.
+//! The records of balancing, failures and leftovers, which are JSON values among the replicated settings.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,6 +10,10 @@ const BALANCING: &str = "homes.balancing";
 
 fn failures_key(node: NodeId) -> String {
     format!("node.{node}.failures")
+}
+
+fn leftovers_key(home: NodeId) -> String {
+    format!("homes.{home}.leftovers")
 }
 
 pub(crate) fn balancing(cluster: &Cluster) -> Balancing {
@@ -26,6 +30,15 @@ pub(crate) fn failures(cluster: &Cluster, node: NodeId) -> Failures {
 
 pub(crate) fn put_failures(node: NodeId, failures: &Failures) -> ClusterCommand {
     put(&failures_key(node), failures)
+}
+
+/// Whether the copies of a home have the queue of an ended group member, which the directory does not list.
+pub(crate) fn has_leftovers(cluster: &Cluster, home: NodeId) -> bool {
+    read(cluster, &leftovers_key(home))
+}
+
+pub(crate) fn put_leftovers(home: NodeId, has_any: bool) -> ClusterCommand {
+    put(&leftovers_key(home), &has_any)
 }
 
 fn read<T: DeserializeOwned + Default>(cluster: &Cluster, key: &str) -> T {

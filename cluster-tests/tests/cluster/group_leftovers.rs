@@ -98,6 +98,23 @@ fn queue_of_an_ended_member_continues_after_a_failover() -> Result<()> {
 }
 
 #[test]
+fn home_with_only_the_queue_of_an_ended_member_fails_over() -> Result<()> {
+    let mut cluster = Cluster::start("ended-alone", 3)?;
+    let node = &cluster.nodes[0];
+    end_member_with_a_queue(node)?;
+    // This ends the home's last persistent session.
+    Client::simple(node.mqtt_port(), "absent")?.disconnect()?;
+    node.wait_for_copies()?;
+    eventually(WAIT_TIMEOUT, || {
+        ensure!(node.log().contains("passes on the queue of an ended group member"), "not logged");
+        Ok(())
+    })?;
+    let mut present = member(&cluster.nodes[1], &Connect::new("present"))?;
+    cluster.nodes[0].kill();
+    receive(&mut present, 200)
+}
+
+#[test]
 fn online_group_member_gets_all_messages_while_the_other_is_offline() -> Result<()> {
     let cluster = Cluster::start("online", 3)?;
     member(&cluster.nodes[0], &Connect::new("absent").persistent())?.disconnect()?;

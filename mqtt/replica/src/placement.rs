@@ -28,6 +28,7 @@ pub struct Facts<'a> {
     /// How many copies a home should have if there are enough members.
     pub copies: usize,
     /// Whether the home has persistent sessions. One without any gains nothing from moving.
+    /// The copied queue of an ended group member counts as one.
     pub has_sessions: bool,
     /// Whether this node holds its lease, and so can expect its proposals to be committed.
     pub has_lease: bool,

@@ -87,7 +87,13 @@ impl HomeHandle {
     /// Whether the home has any session, persistent or not, or still passes on the queue of an ended one.
     #[must_use]
     pub fn has_sessions(&self) -> bool {
-        !self.home().clients.is_empty() || Arc::strong_count(&self.home().leftovers) > 1
+        !self.home().clients.is_empty() || self.has_leftovers()
+    }
+
+    /// Whether the home's journal has messages of an ended group member that no other member has yet.
+    #[must_use]
+    pub fn has_leftovers(&self) -> bool {
+        Arc::strong_count(&self.home().leftovers) > 1
     }
 
     /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.

@@ -173,7 +173,7 @@ impl Homes {
                 && home.in_sync.iter().any(|it| it.node != me && self.is_up(it.node))
         };
         let is_needed =
-            |it: &Home| it.server == me && !has_successor(it) && self.sessions_in(it.id) > 0;
+            |it: &Home| it.server == me && !has_successor(it) && self.has_content(it.id);
         self.registers().iter().any(is_needed)
     }
 

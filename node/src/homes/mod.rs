@@ -277,7 +277,7 @@ impl Homes {
         let must_move = |home: &Home| {
             let has_successor =
                 home.in_sync.iter().any(|it| it.node != home.server && self.is_up(it.node));
-            home.server == self.raft.id() && has_successor && self.sessions_in(home.id) > 0
+            home.server == self.raft.id() && has_successor && self.has_content(home.id)
         };
         let leaving = async {
             while self.registers().iter().any(must_move) {

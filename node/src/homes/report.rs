@@ -180,7 +180,9 @@ impl Homes {
             _ if copies.is_empty() => {
                 copies = home.in_sync.iter().map(|copy| self.copy_on(copy.node)).collect();
                 let advice = match sessions {
-                    0 => "It has no persistent sessions, and waits for its node.",
+                    0 if !self.has_content(home.id) => {
+                        "It has no persistent sessions, and waits for its node."
+                    }
                     _ if !home.has_mirrors() && !self.is_up(home.server) => ONLY_COPY,
                     _ => {
                         "No node serves it. If this persists, start a majority of the nodes, including one that has a copy."
@@ -263,7 +265,7 @@ impl Homes {
             let others =
                 home.in_sync.iter().filter(|it| it.node != me && self.is_up(it.node)).count();
             let could_move = home.server == me && (others > 0 || copies == 1 && has_company);
-            home.is_on(me) && self.sessions_in(home.id) > 0 && (others < elsewhere || could_move)
+            home.is_on(me) && self.has_content(home.id) && (others < elsewhere || could_move)
         };
         self.registers().iter().filter(depends).count()
     }

@@ -18,6 +18,7 @@ use super::Homes;
 use super::feed::Feeds;
 use super::role::HomeRole;
 use crate::disk::is_no_space;
+use crate::home_records::{has_leftovers, put_leftovers};
 
 /// How long a deposed home with `durability = memory` waits for its queues to be written.
 const DISK_LIMIT: Duration = Duration::from_secs(5);
@@ -47,6 +48,8 @@ struct Serving {
     streams: BTreeMap<NodeId, JoinHandle<()>>,
     /// The pending proposal to change the home's register, if any.
     proposing: JoinSet<()>,
+    /// The pending proposal to record whether the home has leftovers, if any.
+    recording: JoinSet<()>,
     /// The running search for the next primary, if any.
     searching: JoinSet<Option<Successor>>,
     /// When the last search began.
@@ -203,6 +206,7 @@ impl Serving {
             steward: Steward::default(),
             streams: BTreeMap::new(),
             proposing: JoinSet::new(),
+            recording: JoinSet::new(),
             searching: JoinSet::new(),
             searched_at: None,
             missing: 0,
@@ -242,9 +246,27 @@ impl Serving {
             self.proposing.spawn(homes.change(home.id, change));
         }
         if let Some(served) = served {
+            self.record_leftovers(home, served);
             self.search(home, served, plan.successors);
         }
         plan.is_active
+    }
+
+    /// Lets the mirrors know whether they must take the home over even without sessions (decision 100). If
+    /// the proposal fails, the next tick repeats it.
+    fn record_leftovers(&mut self, home: &Home, served: &Served) {
+        self.recording.try_join_next();
+        let has_any = home.has_mirrors() && served.home.has_leftovers();
+        let is_recorded = has_leftovers(self.homes.raft.state().cluster(), home.id) == has_any;
+        if is_recorded || !self.recording.is_empty() {
+            return;
+        }
+        let (homes, id, name) = (self.homes.clone(), home.id, home.name.clone());
+        self.recording.spawn(async move {
+            if homes.propose(put_leftovers(id, has_any)).await && has_any {
+                tracing::info!(home = %name, "a home passes on the queue of an ended group member");
+            }
+        });
     }
 
     /// Starts and stops replication streams so that exactly `nodes` have one.

@@ -10,7 +10,7 @@ use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Cluster, Home, NodeId};
 
 use super::{Homes, TICK};
-use crate::home_records::failures;
+use crate::home_records::{failures, has_leftovers};
 
 /// Default for `session.copies`.
 const COPIES: usize = 3;
@@ -44,7 +44,7 @@ impl Homes {
     /// names.
     pub(super) fn view(&self, home: NodeId) -> View {
         let members = self.member_list();
-        let (has_sessions, has_lease) = (self.sessions_in(home) > 0, self.raft.lease_held());
+        let (has_sessions, has_lease) = (self.has_content(home), self.raft.lease_held());
         View { me: self.raft.id(), members, copies: self.copies_kept(), has_sessions, has_lease }
     }
 
@@ -88,6 +88,14 @@ impl Homes {
             *counts = SessionCounts { by_home, counted: Some((Instant::now(), applied)) };
         }
         counts.by_home.get(&home).copied().unwrap_or(0)
+    }
+
+    /// Whether a home has something that another node should serve in place of its primary: persistent
+    /// sessions, or copies of the queue of an ended group member.
+    pub(super) fn has_content(&self, home: NodeId) -> bool {
+        self.sessions_in(home) > 0
+            || self.router.register(home).is_some_and(|it| it.has_mirrors())
+                && has_leftovers(self.raft.state().cluster(), home)
     }
 
     /// Makes the next [`Self::sessions_in`] count again.

@@ -61,6 +61,7 @@ pub const SETTINGS: &[(&str, Coverage)] = &[
     ("homes.balancing", OF_MEMBERS),
     ("homes.copies", OF_MEMBERS),
     ("homes.*.left_on.*", OF_MEMBERS),
+    ("homes.*.leftovers", OF_MEMBERS),
     ("node.*.failures", OF_MEMBERS),
     ("node.*.zone", OF_FILES),
     ("links.owner/*", OF_MEMBERS),
