@@ -2,7 +2,8 @@
 //! itself.
 
 use spanmq_mqtt::config::BrokerConfig;
-use spanmq_session::Overflow;
+use spanmq_session::{Elastic, Overflow};
+use spanmq_test_client::Property;
 use spanmq_test_client::Version::V5;
 
 use crate::support::{TestBroker, client, eventually};
@@ -97,5 +98,29 @@ fn offline_shared_group_with_full_inboxes_does_not_block_publishers() {
     }
     for id in 1..=200 {
         assert_eq!(publisher.read_ack(4).unwrap().id, id);
+    }
+}
+
+#[test]
+fn group_takes_messages_beyond_its_base_size_after_waiting_for_a_clean_member_in_vain() {
+    let broker = TestBroker::with(|config| {
+        small(config);
+        config.limits.inbox_elastic = Elastic { messages: true, bytes: true };
+        // With so little room, publishers wait for a member before its queue grows.
+        config.store.space.ledger().measure_memory(0, 4 << 20, 4 << 20);
+    });
+    let mut member = client::dial(broker.address(), V5);
+    member.handshake(&client::clean("member").property(Property::Two(0x21, 1))).unwrap();
+    member.try_subscribe("$share/g/t", 1).unwrap();
+    let mut publisher = client::v5(broker.address(), "publisher");
+    for number in 1..=50_u8 {
+        publisher.publish_raw(2, "t", u16::from(number), &[number]).unwrap();
+        let ack = publisher.read_ack(4).unwrap();
+        assert_eq!((ack.id, ack.code), (u16::from(number), 0));
+    }
+    for number in 1..=50_u8 {
+        let message = member.read_publish().unwrap();
+        assert_eq!(message.payload, [number]);
+        member.ack(4, message.id).unwrap();
     }
 }

@@ -202,6 +202,7 @@ impl Partition {
         } else if self.cx.groups.backlog.push(message, &queue, ticket, worker.now) {
             worker.tickets.hold(ticket);
         } else if self.offer_last(worker, message, filter, ticket) {
+            worker.tickets.hold(ticket);
             ticket.into_iter().for_each(|it| worker.tickets.record(it, Outcome::Held));
         } else {
             self.give_up_on(worker, message, &queue);
