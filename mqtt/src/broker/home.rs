@@ -143,6 +143,13 @@ impl HomeHandle {
         self.home().is_short_of_space() || self.home().store.is_failing()
     }
 
+    /// Whether only some sessions take messages again after a failed write. They would get a duplicate of
+    /// each one that the others refuse.
+    #[must_use]
+    pub fn is_recovering(&self) -> bool {
+        self.home().store.is_recovering()
+    }
+
     /// Disconnects the home's clients and removes it from the broker. Waits at most `deadline` for each step.
     pub async fn stop(&self, deadline: Duration) {
         self.running.drain(deadline).await;

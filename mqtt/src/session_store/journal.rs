@@ -41,6 +41,8 @@ pub(super) const UNUSED_ID: &str = "\0";
 pub(super) struct Flags {
     /// The last write has failed.
     pub(super) failing: AtomicBool,
+    /// Has a further reference for each worker with sessions that a failed write has left incomplete.
+    pub(super) unsaved: Arc<()>,
     /// Queued messages wait because the files cannot be read.
     pub(super) unreadable: AtomicBool,
     /// A stop has been requested, so further requests are dropped.

@@ -95,6 +95,16 @@ impl StoreHandle {
         self.0.flags.failing.load(Ordering::Relaxed)
     }
 
+    /// A worker holds this until it has written the sessions again that a failed write has left incomplete.
+    pub(crate) fn count_unsaved(&self) -> Arc<()> {
+        self.0.flags.unsaved.clone()
+    }
+
+    /// Whether the journal can be written again, and a worker still has such sessions.
+    pub(crate) fn is_recovering(&self) -> bool {
+        Arc::strong_count(&self.0.flags.unsaved) > 1 && !self.is_failing()
+    }
+
     /// Whether queued messages wait because the journal cannot be read.
     pub(crate) fn is_unreadable(&self) -> bool {
         self.0.flags.unreadable.load(Ordering::Relaxed)

@@ -21,7 +21,7 @@ use super::slot::{Slot, Slots};
 use super::ticket::Tickets;
 use crate::ports::{BUSY, Outcome};
 use crate::session_store::{
-    LeftoverQueue, LinkBatch, Loaded, Records, StoreBatch, StoreHandle, Stored, Unwritten,
+    LeftoverQueue, LinkBatch, Loaded, Records, StoreBatch, StoreHandle, Stored,
 };
 
 /// Number of pending journal records that forces a write even if nothing waits for them. Below this
@@ -397,35 +397,6 @@ impl StoreGate {
                 (!refused.is_empty()).then_some(Released::RefusedPeers(refused))
             })
     }
-
-    fn note_unwritten(&mut self, unwritten: Vec<Unwritten>, slots: &mut Slots, clients: &Clients) {
-        for Unwritten { client_id, messages } in unwritten {
-            // Skip a session that has moved: its new worker writes a full snapshot.
-            if let Some(place) = clients.place(&client_id).filter(|it| it.worker == self.worker)
-                && let Some(slot) = slots.get_mut(place.key)
-            {
-                self.unsaved.add(place.key, slot, messages);
-            }
-        }
-    }
-
-    /// Writes again one of the sessions whose journal write failed, to test whether the disk
-    /// accepts writes.
-    pub(super) fn probe_disk(&mut self, slots: &mut Slots) {
-        self.rewrite(1, slots);
-    }
-
-    fn rewrite(&mut self, count: usize, slots: &mut Slots) {
-        while let Some(keys) = self.unsaved.next_to_rewrite(count) {
-            for &key in &keys {
-                slots.get_mut(key).into_iter().for_each(|slot| self.journal_all(slot));
-            }
-            self.send_now();
-            self.unsaved.begin_rewrite(self.last_sent(), keys);
-            // If those sessions have ended or moved, nothing was sent, and no answer will come.
-            self.unsaved.end_rewrite(self.answered, slots);
-        }
-    }
 }
 
 fn pop_confirmed<T>(held: &mut VecDeque<(u64, T)>, batch: u64) -> Option<T> {
@@ -435,6 +406,7 @@ fn pop_confirmed<T>(held: &mut VecDeque<(u64, T)>, batch: u64) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::session_store::Unwritten;
 
     /// Creates a `StoreGate` that has sent batch 1 to a store that never runs.
     fn gate() -> StoreGate {

@@ -5,9 +5,13 @@
 //! all other QoS 1/2 messages. Otherwise each retry by a peer would add another copy.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use spanmq_session::MessageId;
 
+use super::StoreGate;
+use crate::session_store::{StoreHandle, Unwritten};
+use crate::worker::clients::Clients;
 use crate::worker::mail::SlotKey;
 use crate::worker::slot::{Slot, Slots};
 
@@ -17,12 +21,14 @@ pub(super) struct Unsaved {
     /// The number of the store batch that is writing full snapshots of sessions after a failed
     /// journal write, and those sessions.
     rewriting: Option<(u64, Vec<SlotKey>)>,
+    /// From [`StoreHandle::count_unsaved`], while there are any.
+    count: Option<Arc<()>>,
 }
 
 impl Unsaved {
     #[cfg(test)]
     pub(super) fn of(waiting: impl Into<VecDeque<SlotKey>>) -> Self {
-        Self { waiting: waiting.into(), rewriting: None }
+        Self { waiting: waiting.into(), ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -59,5 +65,48 @@ impl Unsaved {
                 slot.unsaved = false;
             }
         }
+    }
+}
+
+impl StoreGate {
+    pub(super) fn note_unwritten(
+        &mut self,
+        unwritten: Vec<Unwritten>,
+        slots: &mut Slots,
+        clients: &Clients,
+    ) {
+        for Unwritten { client_id, messages } in unwritten {
+            // Skip a session that has moved: its new worker writes a full snapshot.
+            if let Some(place) = clients.place(&client_id).filter(|it| it.worker == self.worker)
+                && let Some(slot) = slots.get_mut(place.key)
+            {
+                self.unsaved.add(place.key, slot, messages);
+            }
+        }
+        self.report_unsaved();
+    }
+
+    /// Writes again one of the sessions whose journal write failed, to test whether the disk
+    /// accepts writes.
+    pub(in crate::worker) fn probe_disk(&mut self, slots: &mut Slots) {
+        self.rewrite(1, slots);
+    }
+
+    pub(super) fn rewrite(&mut self, count: usize, slots: &mut Slots) {
+        while let Some(keys) = self.unsaved.next_to_rewrite(count) {
+            for &key in &keys {
+                slots.get_mut(key).into_iter().for_each(|slot| self.journal_all(slot));
+            }
+            self.send_now();
+            self.unsaved.begin_rewrite(self.last_sent(), keys);
+            // If those sessions have ended or moved, nothing was sent, and no answer will come.
+            self.unsaved.end_rewrite(self.answered, slots);
+        }
+        self.report_unsaved();
+    }
+
+    fn report_unsaved(&mut self) {
+        let handle = self.handle.as_ref().filter(|_| !self.unsaved.is_empty());
+        self.unsaved.count = handle.map(StoreHandle::count_unsaved);
     }
 }
