@@ -23,7 +23,6 @@ fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()>
     for client in [&mut stays, &mut away] {
         client.subscribe("q/#", 2)?;
     }
-    stays.subscribe("other", 1)?;
     away.disconnect()?;
     disk(full, "return(full)")?;
     let mut publisher = Client::simple(other.mqtt_port(), "pub")?;
@@ -35,8 +34,6 @@ fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()>
     // Keep the disk full for several retries of the sending node, which come every 500 ms.
     std::thread::sleep(Duration::from_secs(2));
     disk(full, "off")?;
-    // With this write, the worker of one session notices the free space before that of the other.
-    stays.unsubscribe("other")?;
     let mut away = eventually(Duration::from_secs(20), || {
         Ok(Client::connect(full.mqtt_port(), &connect("away"))?.0)
     })?;

@@ -20,6 +20,8 @@ pub struct Pass {
     /// The end of the previous frame's sequence numbers. An item below it begins the next pass.
     end: u64,
     is_closed: bool,
+    /// While this is set, each pass that gets a frame is [closed](Self::close), also a new one.
+    pub is_suspended: bool,
     /// Whether the sender has moved on to another wire, which has overtaken this one.
     pub(crate) is_outdated: bool,
     /// By lane, the QoS 1 and 2 messages that were not delivered in this pass and may yet be repeated.
@@ -43,8 +45,10 @@ impl Pass {
     /// Notes the arrival of a frame.
     pub(crate) fn advance(&mut self, stream: u64, items: &[Item]) {
         if self.stream != Some(stream) || items.first().is_some_and(|it| it.sequence < self.end) {
-            *self = Self { number: self.number + 1, stream: Some(stream), ..Self::default() };
+            let (number, is_suspended) = (self.number + 1, self.is_suspended);
+            *self = Self { number, stream: Some(stream), is_suspended, ..Self::default() };
         }
+        self.is_closed |= self.is_suspended;
         self.end = items.last().map_or(self.end, |it| it.sequences().end);
     }
 

@@ -148,8 +148,8 @@ pub(super) async fn receive(
     let reading = async {
         while wire.inbound.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
             let lanes = &mut *receiving.inbox.lanes.lock();
-            let home = &receiving.home;
-            if home.is_recovering() || position.sessions.must_end(|| home.lacks_space()) {
+            position.pass.is_suspended = receiving.home.is_recovering();
+            if position.sessions.must_end(|| receiving.home.lacks_space()) {
                 position.pass.close();
             }
             let taken = receiving.inbox.take(frames.drain(..), &answers, &mut position, &mut all);

@@ -83,6 +83,19 @@ fn closed_pass_is_deferred_and_the_next_need_not_repeat_the_refused_message() {
     assert_eq!((resent.deliver, resent.again), (items, vec![]));
 }
 
+#[test]
+fn suspension_defers_new_passes_and_the_rest_of_one_that_it_has_met() {
+    let (mut receiver, mut pass) = (Receiver::default(), Pass::default());
+    receiver.items(&mut pass, 9, frame(1..2));
+    receiver.done(9, (1..2, Outcome::Refused(BUSY)));
+    pass.is_suspended = true;
+    assert_eq!(receiver.items(&mut pass, 9, frame(1..2)), deferred(1..2));
+    pass.is_suspended = false;
+    assert_eq!(receiver.items(&mut pass, 9, frame(2..3)), deferred(2..3));
+    let resent = receiver.items(&mut pass, 9, frame(1..3));
+    assert_eq!((resent.deliver, resent.again), (frame(1..3), vec![1]));
+}
+
 /// A sender whose message 1 was refused for lack of space, and whose message 2 then as busy.
 fn busy_after_no_space(now: Instant) -> Sender<u8> {
     let mut sender = Sender::new(Limits::default(), 1);
