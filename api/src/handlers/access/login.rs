@@ -138,8 +138,10 @@ async fn store(shared: &Shared, id: String, login: Login) -> ApiResult<()> {
         // sign-on user may never log in again, and nothing else would remove their logins.
         (own, Login::matching(state, |old| old.expires_ms <= now))
     });
+    // A new single sign-on is the only news of a role that has changed at the provider.
+    let (own, outdated): (Vec<_>, Vec<_>) = own.iter().partition(|(_, old)| old.role == login.role);
     let surplus = (own.len() + 1).saturating_sub(PER_USER_MAX);
-    let ended = own.iter().take(surplus).chain(expired.iter().take(SWEPT_MAX));
+    let ended = own.into_iter().take(surplus).chain(outdated).chain(expired.iter().take(SWEPT_MAX));
     let mut commands: Vec<_> = ended.map(|(id, _)| delete_command(id)).collect();
     let put = put_command(AccessKind::User, token_name(&id), login.to_record(), true, None);
     commands.push(spanmq_state::Command::Access(put));
