@@ -71,7 +71,7 @@ export async function edits(stage) {
   other.expectRefusal("/api/v5/", 412);
 
   for (const form of EDIT_FORMS) await collide({ ...stage, other }, form);
-  for (const part of [typingDuringSave, ruleSet, ownLink, actions]) await part({ ...stage, other });
+  for (const part of [typingDuringSave, ruleSet, ownLink, actions, replacedMeanwhile]) await part({ ...stage, other });
 
   await other.context().close();
   await page.goto("about:blank");
@@ -171,7 +171,7 @@ async function ruleSet({ page, other, A, restA }) {
 
 async function ownLink({ page, A, restA }) {
   step("a link's form keeps secrets and the batch format, and its own Pause is no conflict");
-  const { see, fill, button, toast } = controls(page);
+  const { see, field, fill, button, toast } = controls(page);
   page.expectRefusal(LINK, 400);
   page.expectRefusal(LINK, 412);
   await page.goto(`${A}/cluster-linking/shared?tab=settings`);
@@ -186,6 +186,9 @@ async function ownLink({ page, A, restA }) {
     await see(".complaint", complaint);
   }
   await fill({ "http.batch_size": "1" });
+  await field("password").click({ position: { x: 25, y: 10 } });
+  await page.keyboard.type("new");
+  assert.equal(await field("password").inputValue(), "new");
   for (const action of ["Pause", "Resume"]) await button(action).click();
   await button("Pause").waitFor();
   await button("Update").click();
@@ -214,12 +217,34 @@ async function actions({ page, A, A_MQTT, restA }) {
   assert.ok((await restA("GET", `${LINK}/metrics`)).metrics.buffer.messages >= 2);
   device.end();
 
-  const tokens = () => restA("GET", "/cluster/join_token");
-  const before = new Set((await tokens()).map(({ id }) => id));
+  // A cluster for development issues no tokens, so this counts the requests.
+  page.expectRefusal("/cluster/join_token", 409);
   await page.goto(`${A}/join-tokens`);
   await button("Create").dblclick();
-  await confirmed("Done");
-  const made = (await tokens()).filter(({ id }) => !before.has(id));
-  assert.equal(made.length, 1);
-  await restA("DELETE", `/cluster/join_token/${made[0].id}`);
+  await see(".toast.bad");
+  assert.equal((await restA("GET", "/audit")).filter(({ operation }) => operation.endsWith("/join_token")).length, 1);
+}
+
+async function replacedMeanwhile({ page, A, A_MQTT, restA }) {
+  step("a question about a ban or an offline session does not cover one that has taken its place");
+  const { button, confirmed, toast } = controls(page);
+  const ban = (reason) => restA("POST", "/banned", { as: "clientid", who: "stolen", reason });
+  await ban("a test");
+  await page.goto(`${A}/banned`);
+  await button("Delete stolen").click();
+  await restA("DELETE", "/banned/clientid/stolen");
+  await ban("for good");
+  await confirmed("Delete");
+  await toast("edited meanwhile");
+  await restA("DELETE", "/banned/clientid/stolen");
+
+  const sleeper = () => client(A_MQTT, "sleeper", { persistent: true });
+  (await sleeper()).end();
+  await page.goto(`${A}/client?id=sleeper`);
+  await button("End session sleeper").click();
+  const awake = await sleeper();
+  await confirmed("End session");
+  await toast("edited meanwhile");
+  await restA("DELETE", "/clients/sleeper");
+  awake.end();
 }

@@ -95,6 +95,7 @@ export async function singleSignOn({ browser, east, sso, restA }) {
   const audit = JSON.stringify(await restA("GET", "/audit"));
   assert.ok(![used.authorization_code, used.code_verifier, SECRET].some((secret) => audit.includes(secret)));
   page.expectRefusal("/api/v5/", 401);
+  await endedLogin(page, base, restA);
   await button("Log out").click();
   step("after a logout, the provider asks again although it still has a session");
   await button("Log in with Example ID").click();
@@ -107,4 +108,37 @@ export async function singleSignOn({ browser, east, sso, restA }) {
   const { token } = JSON.parse(await page.evaluate(() => localStorage.getItem("spanmq.session /ops/mq/")));
   assert.equal((await fetch(`${base}/api/v5/alarms`, { method: "DELETE", headers: { authorization: `Bearer ${token}` } })).status, 403);
   await page.context().close();
+  await demotion(browser, base, sso, restA);
+}
+
+async function endedLogin(page, base, restA) {
+  step("after a login was ended, the provider asks again in another tab, and the page keeps its input");
+  const { see, field, button } = controls(page);
+  await page.goto(`${base}/rules`);
+  await field("text").fill("%% unsaved");
+  await restA("POST", "/logout", { username: "oidc:olga" });
+  const opened = page.context().waitForEvent("page");
+  await button("Log in with Example ID").click();
+  const tab = await opened;
+  await Promise.all([tab.waitForEvent("close"), tab.getByRole("link", { name: "olga" }).click({ noWaitAfter: true })]);
+  await see(".user-name", "oidc:olga");
+  assert.equal(await field("text").inputValue(), "%% unsaved");
+  await button("Undo changes").click();
+}
+
+/** Logs in elsewhere after a demotion at the provider, which must end the login with the former role. */
+async function demotion(browser, base, { issuer }, restA) {
+  step("a single sign-on with another role ends the user's earlier logins");
+  const groups = GROUPS.olga;
+  for (GROUPS.olga of [groups, "staff"]) {
+    const page = await openPage(browser, base, { provider: issuer });
+    await page.goto(`${base}/`);
+    await controls(page).button("Log in with Example ID").click();
+    await page.getByRole("link", { name: "olga" }).click();
+    await controls(page).see(".user-name", "oidc:olga");
+    await page.context().close();
+  }
+  GROUPS.olga = groups;
+  const logins = (await restA("GET", "/logins")).filter(({ username }) => username === "oidc:olga");
+  assert.deepEqual(logins.map(({ role }) => role), ["viewer"]);
 }

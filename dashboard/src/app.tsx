@@ -1,6 +1,7 @@
 /** The layout around all pages: menu, offline banner, login form and toasts. */
 import { h, type FunctionComponent } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { Refusal } from "./api/client";
 import { api } from "./api/endpoints";
 import { lang, t, word, type Key } from "./i18n";
 import { page, whenFree, type PlainPage } from "./router";
@@ -8,8 +9,7 @@ import { at } from "./root";
 import { endSession, expired, passwordDialog, session, visit } from "./state/session";
 import { about, cluster, useCluster } from "./state/cluster";
 import { pageDoubt } from "./state/doubts";
-import { askProviderAgain } from "./state/oidc";
-import { dismiss, toasts } from "./state/toasts";
+import { dismiss, toast, toasts } from "./state/toasts";
 import { Button } from "./ui/controls";
 import { Confirmation } from "./ui/dialog";
 import { Doubts } from "./ui/doubts";
@@ -258,10 +258,9 @@ function User() {
   const who = session.value;
   if (!who) return null;
   const leave = () => {
-    // Revoke the token on the server too. If that request fails, the token expires by itself.
-    void api.logout(who.username).catch(() => undefined);
+    const ending = api.logout(who.username);
     endSession();
-    if (who.username.startsWith("oidc:")) askProviderAgain();
+    ending.catch((error: unknown) => (error instanceof Refusal && error.status === 401) || toast("bad", t("logout.failed")));
   };
   return (
     <span class="user">

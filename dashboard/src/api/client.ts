@@ -68,6 +68,8 @@ interface Options {
   signal?: AbortSignal;
   /** Sends no token, as for a login request. A 401 then does not mean that the session has expired. */
   anonymous?: boolean;
+  /** Settles even if the page has passed to another person. */
+  outlastsVisit?: boolean;
   onHeaders?: (headers: Headers) => void;
   /** Returns the body of a successful response as a `Blob`. */
   file?: boolean;
@@ -89,7 +91,7 @@ export function urlOf(given: string, query?: Options["query"]): string {
  */
 export function call<T>(path: string, options: Options = {}): Promise<T> {
   const asker = visit.peek();
-  return send<T>(path, options).finally(() => (options.anonymous || visit.peek() === asker ? undefined : new Promise(() => undefined)));
+  return send<T>(path, options).finally(() => (options.anonymous || options.outlastsVisit || visit.peek() === asker ? undefined : new Promise(() => undefined)));
 }
 
 async function send<T>(path: string, options: Options): Promise<T> {

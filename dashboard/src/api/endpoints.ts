@@ -44,7 +44,7 @@ export const BUNDLE_PATH = "/support_bundle";
 export const api = {
   login: (username: string, password: string) =>
     call<LoginAnswer>("/login", { method: "POST", body: { username, password }, anonymous: true }),
-  logout: (username: string) => call<void>("/logout", { method: "POST", body: { username } }),
+  logout: (username: string) => call<void>("/logout", { method: "POST", body: { username }, outlastsVisit: true }),
 
   cluster: (o: Call = {}) => call<ClusterInfo>("/cluster", o),
   status: (o: Call) => call<{ isolation?: string }>("/status", o),

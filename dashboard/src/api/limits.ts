@@ -1,7 +1,9 @@
 /** REST calls and types for bans, listeners, join tokens and the cluster secret. */
+import { same } from "../model/merge";
 import { call } from "./client";
 import type { Call, PageQuery } from "./endpoints";
 import type { Copyable } from "./regions";
+import { requireAsShown } from "./revisions";
 import type { Page } from "./types";
 
 export interface Ban extends Copyable {
@@ -32,7 +34,11 @@ const TOKENS = "/cluster/join_token";
 export const limits = {
   bans: (query: PageQuery, o: Call) => call<Page<Ban>>("/banned", { ...o, query }),
   addBan: (body: { as: string; who: string; reason: string; until: number | string }) => call<Ban>("/banned", { method: "POST", body, query: { exact: true } }),
-  deleteBan: (ban: Ban) => call<void>(`/banned/${ban.as}/${encodeURIComponent(ban.who)}`, { method: "DELETE" }),
+  async deleteBan(ban: Ban): Promise<void> {
+    const { data } = await call<Page<Ban>>("/banned", { query: { [ban.as.includes("_") ? "like_who" : ban.as]: ban.who, limit: 1000 } });
+    requireAsShown(data.some((one) => same(one, ban)));
+    await call(`/banned/${ban.as}/${encodeURIComponent(ban.who)}`, { method: "DELETE" });
+  },
 
   listeners: (o: Call) => call<{ id: string; node_status: NodeListener[] }[]>("/listeners", o),
 

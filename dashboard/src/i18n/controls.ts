@@ -27,6 +27,12 @@ const LABELS: Record<string, Key> = {
   "request_ttl": "form.request_ttl",
   "health_check_interval": "form.health_check_interval",
   "cap.volume": "budget.volume",
+  "cap.rate": "budget.rate",
+  "classes": "budget.classes",
+  "topics": "form.topics",
+  "server": "form.server",
+  "username": "form.username",
+  "to_site": "sites.to",
   "region.clients": "region.clients",
   "region.logins_from": "region.logins_from",
   "http.timeout": "sink.timeout",
@@ -39,8 +45,10 @@ const LABELS: Record<string, Key> = {
   "kafka.max_record_bytes": "sink.record_bytes",
 };
 
+export const labelOf = (path: string): string => (LABELS[path] ? t(LABELS[path]) : path);
+
 /** A setting, perhaps with the value of a switch. It is no part of a topic, host name or quoted text. */
-const SETTING = /(?<![\w./"-])(`\w+`|[a-z]+[._][a-z_]+|(?:send|retained)(?= = ))(?: = (false|verify_none|verify_peer|sync))?(?![\w/"-]|[.:]\w)/g;
+const SETTING = /(?<![\w./"-])(`\w+`|[a-z]+[._][a-z_]+|(?:send|retained)(?= = )|(?<=of |matches )send)(?: = (false|verify_none|verify_peer|sync))?(?![\w/"-]|[.:]\w)/g;
 
 export function withLabels(text: string): string {
   return text.replace(SETTING, (whole, name: string, value?: string) => {

@@ -428,7 +428,7 @@ export const BECAUSE: Record<string, string> = {
 export function because(text: string): string {
   const [cause = "", there] = text.split("; at the remote it is ");
   const chinese = (BECAUSE[cause] ?? cause) + (there ? `在远程的主题为 ${there}。` : "");
-  return lang.value === "zh" ? chinese : `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+  return lang.value === "zh" ? chinese : `${withLabels(cause.charAt(0).toUpperCase() + cause.slice(1))}${text.slice(cause.length)}.`;
 }
 
 /** A sentence that says to run a command for a link. The web UI has its own advice for those reasons. */

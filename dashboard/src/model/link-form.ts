@@ -373,14 +373,20 @@ const REQUIRED: [string, Key, (form: LinkForm) => string][] = [
 ];
 
 /**
- * Client-side validation (U-5): required fields, prefixes and duplicate topics. The server checks everything else. A
+ * Client-side validation (U-5): required fields, units, prefixes and duplicate topics. The server checks everything else. A
  * parameter that begins with `@` is a translation key.
  */
 export function validate(form: LinkForm): Complaint[] {
   const found: Complaint[] = [];
   for (const [field, label, read] of REQUIRED) {
-    if (read(form).trim() === "") found.push({ field, key: "form.required", params: { name: `@${label}` } });
+    if (read(form).trim() === "") found.push({ field, key: "form.required", params: { name: `@${field === "name" && form.protocol !== "link" ? "form.name.mqtt" : label}` } });
   }
+  // The server would take a bare number for milliseconds, and a class would then drop its backlog.
+  const timeout = `${form.protocol}.timeout`;
+  for (const [field, text = ""] of [[timeout, form.sink[timeout]], ...form.classes.map((one, at) => [`classes.${at + 1}.max_age`, one.max_age] as const)] as const) {
+    if (/^[\d.]+$/.test(text.trim())) found.push({ field, key: "refusal.duration", params: {} });
+  }
+  if (form.cap.reset_day.trim() !== "" && form.cap.volume.trim() === "") found.push({ field: "cap.reset_day", key: "refusal.monthly", params: {} });
   for (const [field, prefix] of Object.entries({ local_prefix: form.localPrefix, remote_prefix: form.remotePrefix })) {
     if (!isPrefix(prefix.trim())) found.push({ field, key: "form.prefix.bad", params: {} });
   }

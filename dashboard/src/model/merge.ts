@@ -25,14 +25,16 @@ export interface Difference {
   isUndone: boolean;
 }
 
-const linesOf = (value: unknown): string[] => [value ?? []].flat().flatMap((one) => (typeof one === "string" ? one : JSON.stringify(one)).split("\n")).filter(Boolean);
+const linesOf = (value: unknown): string[] => (typeof value === "string" ? value.split("\n").filter(Boolean) : [value ?? []].flat().map((one) => (typeof one === "string" && one ? one : JSON.stringify(one))));
 
 /** What has changed from `base` to `theirs`. `kept` is the result of keeping the edit. */
 export function differences(base: unknown, theirs: unknown, kept: unknown, path: string[] = []): Difference[] {
   if (same(base, theirs)) return [];
   if (isGroup(base) && isGroup(theirs)) return namesOf(base, theirs).flatMap((name) => differences(base[name], theirs[name], isGroup(kept) ? kept[name] : kept, [...path, name]));
-  const [before, after] = [linesOf(base), linesOf(theirs)];
-  const only = (mark: string, lines: string[], others: Set<string>) => lines.filter((line) => !others.has(line)).map((line) => `${mark} ${line}`);
-  const lines = [...only("−", before, new Set(after)), ...only("+", after, new Set(before))];
-  return [{ path: path.join("."), lines: lines.length > 0 ? lines : after, isUndone: !same(kept, theirs) }];
+  const [before, after, result] = [new Set(linesOf(base)), new Set(linesOf(theirs)), new Set(linesOf(kept))];
+  const [removed, added] = [[...before].filter((line) => !after.has(line)), [...after].filter((line) => !before.has(line))];
+  const lines = [...removed.map((line) => `− ${line}`), ...added.map((line) => `+ ${line}`)];
+  // A list can keep their change beside an edit of its other items.
+  const isKept = same(kept, theirs) || (Array.isArray(kept) && added.length > 0 && added.every((line) => result.has(line)) && !removed.some((line) => result.has(line)));
+  return [{ path: path.join("."), lines: lines.length > 0 ? lines : linesOf(theirs), isUndone: !isKept }];
 }

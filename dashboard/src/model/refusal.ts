@@ -39,6 +39,7 @@ const WORDS: Record<string, Key> = {
   masked_url: "refusal.masked_url",
   masked_header: "refusal.masked_header",
   requires_inbound: "refusal.requires_inbound",
+  requires_monthly_volume: "refusal.monthly",
   invalid_path: "refusal.invalid_path",
   bad_ssl_config: "refusal.bad_ssl_config",
   bad_value_for_struct: "refusal.bad_value_for_struct",
@@ -91,6 +92,7 @@ function aboutReason(field: string, violation: Json): Complaint[] {
   const other = (detail: string): Complaint[] => [{ field, key: "refusal.other", params: { detail } }];
   if (typeof reason === "string") {
     const known = (field.startsWith("region") ? REGION_WORDS[reason] : undefined) ?? WORDS[reason];
+    if (known === "refusal.requires_inbound") return [{ field: "inbound.username", key: known, params: {} }];
     if (known) {
       const name = known === "refusal.name_empty" || known === "refusal.name_long";
       return [{ field: name && field === "" ? "name" : field, key: known, params: {} }];

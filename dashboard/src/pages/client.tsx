@@ -1,6 +1,7 @@
 /** The detail page of a client: connection, session, subscriptions, denied actions and queue. */
 import { api } from "../api/endpoints";
 import type { Departure } from "../api/regions";
+import { requireAsShown } from "../api/revisions";
 import type { Client } from "../api/types";
 import { queuePath } from "../api/waiting";
 import { t, word } from "../i18n";
@@ -36,7 +37,11 @@ export function KickButton({ client, done, small = false }: { client: Client; do
   const action = t(client.connected ? "kick" : "kick.session");
   const kick = async () => {
     if (!(await confirm(t(client.connected ? "kick.title" : "kick.session.title"), t("kick.text", { id }), action, true))) return;
-    if (await attempt(() => api.kickClient(id), t(client.connected ? "toast.kicked" : "toast.deleted"))) done();
+    const end = async () => {
+      if (!client.connected) requireAsShown(!(await api.clients({ limit: 10, clientid: id }, {})).data.some((one) => one.clientid === id && one.connected));
+      await api.kickClient(id);
+    };
+    if (await attempt(end, t(client.connected ? "toast.kicked" : "toast.deleted"))) done();
   };
   return (
     <Button small={small} kind={small ? "quiet" : "plain"} writes label={`${action} ${id}`} onClick={() => void kick()}>

@@ -39,7 +39,7 @@ export function Waiting({ path }: { path: string }) {
           {t("stats.refresh")}
         </Button>
         <span class="soft" role="status">
-          {page.value ? t("waiting.count", { count: page.value.meta.count }) : ""}
+          {page.value ? t("waiting.count", { count: page.doubt.missing.length > 0 ? t("count.least", { count: page.value.meta.count }) : page.value.meta.count }) : ""}
         </span>
       </div>
       {page.value?.meta.count === 0 && !page.error ? (

@@ -5,11 +5,14 @@ import { t } from "../i18n";
 import { at, root } from "../root";
 import { go } from "../router";
 import { sayError } from "../ui/say";
-import { startSession } from "./session";
+import { expired, startSession } from "./session";
 
 const KEY = `spanmq.oidc ${root}`;
-/** Set in `localStorage` from a logout until the next single sign-on. */
-const LEFT = `${KEY} left`;
+/**
+ * Set in `localStorage` once the provider has named a user. Its session outlasts ours, however that ends, and would
+ * let the next person in as the previous one.
+ */
+const USED = `${KEY} used`;
 const CALLBACK = at("/login/callback");
 
 interface Pending {
@@ -17,26 +20,22 @@ interface Pending {
   verifier: string;
   /** The URL to return to after the login. */
   back: string;
+  isForOtherTab: boolean;
 }
 
 export const sso = signal({ busy: false, problem: "" });
-
-/** The provider's own session outlasts a logout, and would let the next person in as the previous one. */
-export function askProviderAgain(): void {
-  try {
-    localStorage.setItem(LEFT, "1");
-  } catch {
-    // Without storage, single sign-on does not work at all.
-  }
-}
 
 export async function startOidc(): Promise<void> {
   sso.value = { busy: true, problem: "" };
   try {
     const started = await access.startOidc(location.origin + CALLBACK);
-    const pending: Pending = { state: started.state, verifier: started.code_verifier, back: location.href };
+    const pending: Pending = { state: started.state, verifier: started.code_verifier, back: location.href, isForOtherTab: expired.value };
     sessionStorage.setItem(KEY, JSON.stringify(pending));
-    location.assign(started.url + (localStorage.getItem(LEFT) ? "&prompt=login" : ""));
+    const url = started.url + (localStorage.getItem(USED) ? "&prompt=login" : "");
+    // An expired page may have unsaved input, so another tab logs in for it. That tab gets a copy of `sessionStorage`.
+    const tab = expired.value ? open(url) : null;
+    if (tab) tab.opener = null;
+    else location.assign(url);
     // Clear the busy state, because the Back button may restore this page from the browser's cache.
     sso.value = { busy: false, problem: "" };
   } catch (error) {
@@ -60,7 +59,8 @@ async function redeem(answer: URLSearchParams): Promise<string> {
   if (!pending || pending.state !== answer.get("state")) return t("sso.state");
   const code = answer.get("code");
   if (!code) return t("sso.refused", { detail: answer.get("error_description") ?? answer.get("error") ?? "" });
+  localStorage.setItem(USED, "1");
   startSession(await access.finishOidc({ authorization_code: code, code_verifier: pending.verifier, redirect_uri: location.origin + CALLBACK }));
-  localStorage.removeItem(LEFT);
+  if (pending.isForOtherTab) close();
   return "";
 }

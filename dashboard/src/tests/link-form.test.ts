@@ -1,6 +1,7 @@
 import { expect, test } from "vitest";
 import type { Link } from "../api/types";
-import { edited, emptyForm, isChanged, MASK, toForm, toJson, toRows, validate, withEnable, withServer } from "../model/link-form";
+import { classForm } from "../model/link-budget";
+import { edited, emptyForm, isChanged, MASK, toForm, toJson, toRows, validate, withEnable, withServer, type LinkForm } from "../model/link-form";
 import { isCustomised, sectionsOf } from "../model/link-sections";
 import { counterpart, pasteOf } from "../model/counterpart";
 
@@ -103,6 +104,13 @@ test("client-side validation finds missing fields and repeated topics", () => {
     ["topics.2", "form.topics.repeated"],
   ]);
   expect(validate({ ...emptyForm(), name: "eu", server: "h" })).toEqual([]);
+});
+
+test("a duration needs its unit, and a reset day a volume", () => {
+  const wrong = (part: Partial<LinkForm>) => validate({ ...emptyForm(), name: "eu", server: "h", ...part }).map((one) => one.field);
+  expect(wrong({ classes: ["7d", "", " 7"].map((max_age) => classForm({ max_age })) })).toEqual(["classes.3.max_age"]);
+  expect(wrong({ protocol: "kafka", send: ["t"], sink: { "kafka.timeout": "500" } })).toEqual(["kafka.timeout"]);
+  expect(wrong({ cap: { rate: "", volume: "", reset_day: "5" } })).toEqual(["cap.reset_day"]);
 });
 
 test("an error about a topic filter is assigned to its row", () => {

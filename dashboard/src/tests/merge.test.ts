@@ -36,3 +36,8 @@ test("pausing and disabling a link are no conflict, but a hidden change is", () 
   const later = [{ paused: true }, { enable: false, ps_actor_incarnation: 4 }, { ps_actor_incarnation: 4 }, { enable: false, ps_actor_incarnation: 5 }];
   expect(later.map((change) => hasSameSettings(hook, { ...hook, ...change }))).toEqual([true, true, false, false]);
 });
+
+test("an added empty item is shown, and counts as kept beside an edit of the other items", () => {
+  expect(differences(["a"], ["", "a"], ["", "b"])).toEqual([{ path: "", lines: ['+ ""'], isUndone: false }]);
+  expect(differences(["a"], ["", "a"], ["b"])[0]?.isUndone).toBe(true);
+});

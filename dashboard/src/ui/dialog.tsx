@@ -30,7 +30,8 @@ export function Dialog({ title, children, onClose, actions, wide, sticky }: Dial
     const before = document.activeElement;
     if (!document.querySelector("dialog[open]")) opener = before;
     element?.showModal();
-    element?.querySelector<HTMLElement>(":is(input, textarea, select):not([readonly], :disabled)")?.focus();
+    // The browser's choice is the Close button, on which a repeated Enter would discard a secret that is shown once.
+    (element?.querySelector<HTMLElement>(":is(input, textarea, select):not([readonly], :disabled)") ?? (sticky ? element : null))?.focus();
     return () => {
       element?.close();
       const back = before?.isConnected ? before : opener;
@@ -42,6 +43,7 @@ export function Dialog({ title, children, onClose, actions, wide, sticky }: Dial
       ref={box}
       class={wide ? "dialog wide" : "dialog"}
       aria-labelledby={id}
+      tabIndex={-1}
       // A browser lets a page refuse only one `cancel` for each click, and then closes the dialog anyway.
       onKeyDown={(event) => {
         if (event.key !== "Escape" || event.isComposing) return;

@@ -5,9 +5,11 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { isOutdated } from "../api/revisions";
 import { t } from "../i18n";
+import { labelOf } from "../i18n/controls";
 import { differences, merged, same } from "../model/merge";
 import { Notice } from "./blocks";
 import { Button } from "./controls";
+import { focusSubmit } from "./focus";
 import { FormDialog, valuesOf as initialsOf, type Spec } from "./form";
 import type { Children } from "./icons";
 
@@ -63,13 +65,20 @@ export function useEditing<S extends Revised, V>({ stored, read, valuesOf, shown
     }
   };
 
-  const undo = () => setState(start(latest));
+  const undo = () => {
+    focusSubmit();
+    setState(start(latest));
+  };
+  const keep = () => {
+    focusSubmit();
+    setState(moved(state, latest));
+  };
   const changed = !same(values, valuesOf(base));
   const kept = latest.revision === base.revision ? undefined : moved(state, latest);
   const conflict = kept && (
     <Conflict refusals={refusals} found={differences(shown(valuesOf(base), base), shown(valuesOf(latest), latest), shown(kept.values, latest))}>
       {changed ? (
-        <Button small onClick={() => setState(kept)}>
+        <Button small onClick={keep}>
           {t("edit.keep")}
         </Button>
       ) : null}
@@ -90,10 +99,10 @@ function Conflict({ found, refusals, children }: { found: ReturnType<typeof diff
   return (
     <div class="conflict wide" role="alert" tabIndex={-1} ref={box}>
       <Notice tone="warn">
-        <p>{t(found.length > 0 ? "edit.changed" : "edit.hidden")}</p>
+        <p>{t("edit.changed")}</p>
         {found.map(({ path, lines, isUndone }) => (
           <div key={path}>
-            <strong>{path}</strong> {isUndone ? t("edit.undone") : null}
+            <strong>{labelOf(path)}</strong> {isUndone ? t("edit.undone") : null}
             <pre>{lines.join("\n")}</pre>
           </div>
         ))}

@@ -2,6 +2,7 @@
 import { useId, useState } from "preact/hooks";
 import { t, type Key } from "../i18n";
 import { say } from "./say";
+import { MASK } from "../model/link-form";
 import type { Complaint } from "../model/refusal";
 import type { Quantity } from "../model/units";
 import { Button } from "./controls";
@@ -96,7 +97,8 @@ export function Input({ wiring, value, onInput, placeholder, type = "text", mode
 export function Secret({ wiring, value, onInput, autocomplete = "new-password" }: InputProps) {
   const [seen, setSeen] = useState(false);
   return (
-    <div class="joined">
+    // The mask stands for the stored secret, so any input replaces all of it.
+    <div class="joined" onBeforeInput={(event) => value === MASK && (event.target as HTMLInputElement).select()}>
       <Input wiring={wiring} value={value} onInput={onInput} type={seen ? "text" : "password"} autocomplete={autocomplete} />
       <Button icon="eye" label={t(seen ? "password.hide" : "password.show")} onClick={() => setSeen(!seen)} />
     </div>

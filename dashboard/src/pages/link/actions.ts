@@ -1,7 +1,9 @@
 /** Actions on a link, with their confirmations and toasts (U-2). Used by the list and the detail page. */
+import { takeDoubt } from "../../api/client";
 import { api } from "../../api/endpoints";
 import type { Link } from "../../api/types";
 import { t } from "../../i18n";
+import { isDoubtful } from "../../model/doubt";
 import { withEnable } from "../../model/link-form";
 import { attempt } from "../../ui/attempt";
 import { confirm } from "../../ui/dialog";
@@ -19,9 +21,11 @@ export async function switchLink(link: Link, on: boolean): Promise<boolean> {
 export async function removeLink(link: Link): Promise<boolean> {
   const { name } = link;
   // A link whose metrics cannot be read can still be deleted.
-  const counting = api.linkMetrics(name).then((report) => report.metrics.buffer?.messages, () => undefined);
+  const { signal } = new AbortController();
+  const counting = api.linkMetrics(name, { signal }).then((report) => report.metrics.buffer?.messages ?? 0, () => undefined);
   const [count, { revision }] = await Promise.all([counting, api.link(name).catch(() => link)]);
-  const text = t("delete.text", { name }) + (count ? ` ${t("delete.backlog", { count })}` : "");
+  const isPartial = count === undefined || isDoubtful(takeDoubt(signal));
+  const text = `${t("delete.text", { name })} ${t("delete.backlog", { count: isPartial ? t("count.least", { count: count ?? 0 }) : count })}`;
   if (!(await confirm(t("delete.title"), text, t("delete"), true))) return false;
   return attempt(() => api.deleteLink(name, revision), t("toast.deleted"));
 }

@@ -6,7 +6,7 @@ import { showBytes, showCount, showDuration } from "../../model/units";
 import { Card, Facts, When } from "../../ui/blocks";
 import { Button } from "../../ui/controls";
 import { Field, Input, Select } from "../../ui/fields";
-import { focusRowAbove } from "../../ui/focus";
+import { focusRowAbove, useFocusOnNewRow } from "../../ui/focus";
 import { optionsOf } from "../../ui/form";
 import { Table } from "../../ui/table";
 import type { PartProps } from "./part";
@@ -15,6 +15,11 @@ const PRIORITIES = [9, 8, 7, 6, 5, 4, 3, 2, 1, 0].map((priority) => ({ value: St
 
 export function BudgetFields(props: PartProps) {
   const { form, set, complaints, locked } = props;
+  const focusNew = useFocusOnNewRow(form.classes.length);
+  const add = () => {
+    focusNew(`classes.${form.classes.length + 1}.name`);
+    set((now) => ({ classes: [...now.classes, classForm()] }));
+  };
   const cap = (name: keyof typeof form.cap, label: Key, placeholder: string, hint?: Key) => (
     <Field field={`cap.${name}`} {...{ label, complaints, locked }} {...(hint ? { hint } : {})}>
       {(wiring) => <Input {...{ wiring, placeholder }} value={form.cap[name]} onInput={(value) => set((now) => ({ cap: { ...now.cap, [name]: value } }))} />}
@@ -32,7 +37,7 @@ export function BudgetFields(props: PartProps) {
           <ClassFields key={index} {...props} {...{ one, index }} />
         ))}
         {form.classes.length < CLASSES_MAX ? (
-          <Button icon="plus" small writes onClick={() => set((now) => ({ classes: [...now.classes, classForm()] }))}>
+          <Button icon="plus" small writes onClick={add}>
             {t("budget.class.add")}
           </Button>
         ) : null}

@@ -1,5 +1,6 @@
 /** The validation errors of a form. An error is cleared as soon as its field is edited. */
 import { useEffect, useRef, useState } from "preact/hooks";
+import type { LinkForm } from "../../model/link-form";
 import type { Complaint } from "../../model/refusal";
 
 export interface Complaints {
@@ -9,16 +10,19 @@ export interface Complaints {
   onInput: (event: Event) => void;
 }
 
-/** `topics` is the number of topic rows. Removing a row shifts the others, so it clears all topic errors. */
-export function useComplaints(topics: number): Complaints {
+/** Errors name rows by position. Removing a topic therefore clears those of all topics, and removing or moving a class those of all classes. */
+export function useComplaints(form: LinkForm): Complaints {
   const [wrong, setWrong] = useState<Complaint[]>([]);
   const forget = (isGone: (field: string) => boolean) =>
     setWrong((now) => (now.some((one) => isGone(one.field)) ? now.filter((one) => !isGone(one.field)) : now));
-  const before = useRef(topics);
+  const before = useRef(form);
   useEffect(() => {
-    if (topics < before.current) forget((one) => /^(topics|send)/.test(one));
-    before.current = topics;
-  }, [topics]);
+    const old = before.current;
+    if (form.topics.length + form.send.length < old.topics.length + old.send.length) forget((one) => /^(topics|send)/.test(one));
+    // An edit changes only one of them.
+    if (form.classes.length < old.classes.length || old.classes.filter((one, at) => one !== form.classes[at]).length > 1) forget((one) => one.startsWith("classes"));
+    before.current = form;
+  }, [form]);
   return {
     wrong,
     setWrong,

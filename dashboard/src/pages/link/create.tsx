@@ -27,7 +27,7 @@ function pasteProblem(text: string): Key | undefined {
 
 export function LinkCreate() {
   const [form, setForm] = useState(emptyForm);
-  const { wrong, setWrong, onInput } = useComplaints(form.topics.length + form.send.length);
+  const { wrong, setWrong, onInput } = useComplaints(form);
   const [busy, setBusy] = useState(false);
   const [pasting, setPasting] = useState(false);
   useLeaving(isChanged(form, emptyForm()));

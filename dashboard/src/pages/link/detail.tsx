@@ -102,9 +102,10 @@ export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
           {tab === "buffer" ? <Waiting path={bufferPath(name)} /> : null}
           {tab === "routes" ? <RouteBrowser name={name} learnt={value.routes} first={value.protocol === "mqtt" ? "sent" : "learnt"} /> : null}
           {tab === "events" ? <LinkEvents link={value} /> : null}
-          {tab === "settings" ? <Settings link={value} onSaved={link.refresh} /> : null}
         </>
       ) : null}
+      {/* The form outlasts a deletion of its link, so that its input can still be copied. */}
+      {tab === "settings" && link.value ? <Settings link={link.value} onSaved={link.refresh} /> : null}
     </>
   );
 }

@@ -1,7 +1,8 @@
 /** The link form's fields, in the order of U-3: what each kind of link needs, and then the folded sections. */
 import type { FunctionComponent } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import { t, type Key } from "../../i18n";
+import { labelOf } from "../../i18n/controls";
 import { hasSend, withServer, type Edit, type LinkForm } from "../../model/link-form";
 import { isCustomised, sectionsOf, type Section, type SectionName } from "../../model/link-sections";
 import { isSink, sinkFields } from "../../model/link-sink";
@@ -10,6 +11,7 @@ import { cluster } from "../../state/cluster";
 import { mayWrite } from "../../state/session";
 import { Button, Switch } from "../../ui/controls";
 import { Field, Input, PemInput, Secret } from "../../ui/fields";
+import { useFocusOnNewRow } from "../../ui/focus";
 import { Icon } from "../../ui/icons";
 import { say } from "../../ui/say";
 import { Advanced, InboundFields } from "./advanced";
@@ -91,7 +93,7 @@ export function FormFields({ form, set, complaints, editing, busy = false }: For
           <div class="notice-text">
             {lost.map((complaint) => (
               <p key={complaint.field + complaint.key + JSON.stringify(complaint.params)}>
-                {complaint.field ? <code>{complaint.field}</code> : null} {say(complaint)}
+                {complaint.field ? <strong>{labelOf(complaint.field)}</strong> : null} {say(complaint)}
               </p>
             ))}
           </div>
@@ -201,14 +203,9 @@ const LISTS = {
 /** An editable list of topic filters, with a remove button and an error message for each row. */
 function Topics({ form, set, complaints, locked, list }: PartProps & { list: keyof typeof LISTS }) {
   const [topics, words] = [form[list], LISTS[list]];
-  // Focus a new row while it is rendered. Doing so later could steal the focus from a field that the user has moved to.
-  const added = useRef<number | null>(null);
-  useLayoutEffect(() => {
-    if (added.current !== null) document.querySelector<HTMLElement>(`[data-field="${list}.${added.current}"]`)?.focus();
-    added.current = null;
-  }, [topics.length]);
+  const focusNew = useFocusOnNewRow(topics.length);
   const add = () => {
-    added.current = topics.length;
+    focusNew(`${list}.${topics.length}`);
     set((now) => ({ [list]: [...now[list], ""] }));
   };
   const whole = complaints.filter((complaint) => complaint.field === list);
@@ -217,7 +214,7 @@ function Topics({ form, set, complaints, locked, list }: PartProps & { list: key
       <legend>{t(words.title)}</legend>
       <p class="hint">{t(isSink(form.protocol) ? "sink.send.hint" : list === "send" && form.protocol === "link" ? "form.send.hint.link" : words.hint)}</p>
       {whole.length > 0 ? (
-        <p class="complaint" role="alert">
+        <p class="complaint" role="alert" tabIndex={-1} data-field={list}>
           {whole.map(say).join(" ")}
         </p>
       ) : null}

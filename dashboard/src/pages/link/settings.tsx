@@ -20,7 +20,7 @@ import { TestConnection } from "./test";
 export function Settings({ link, onSaved }: { link: Link; onSaved: () => void }) {
   const editing = useEditing({ stored: link, read: () => api.link(link.name), valuesOf: toForm, shown: toJson, isSame: hasSameSettings });
   const { base, values: form, busy } = editing;
-  const { wrong, setWrong, onInput } = useComplaints(form.topics.length + form.send.length);
+  const { wrong, setWrong, onInput } = useComplaints(form);
   const changed = isChanged(form, toForm(base));
   useLeaving(changed);
 
