@@ -9,8 +9,8 @@ const kill = ({ child }) => Promise.all([once(child, "exit"), child.kill("SIGKIL
 
 export async function unknown({ browser, password, configureEast }) {
   configureEast();
-  const nodes = [await node("north", 1, ["--init"])];
-  for (const number of [2, 3]) nodes.push(await node("north", number, ["--join", nodes[0].cluster]));
+  const nodes = [await node("polar", 1, ["--init"])];
+  for (const number of [2, 3]) nodes.push(await node("polar", number, ["--join", nodes[0].cluster]));
   const base = `http://${nodes[0].api}`;
   const page = await openPage(browser, base);
   await logIn(page, base, "admin", password);
@@ -85,7 +85,7 @@ async function restart({ page, base, nodes, other, mqtt }) {
     await page.goto(`${base}/${path}`);
     await see(".notice", "no response from n3@");
   }
-  nodes[2] = await node("north", 3, ["--join", nodes[0].cluster]);
+  nodes[2] = await node("polar", 3, ["--join", nodes[0].cluster]);
   await page.goto(`${base}/trace?id=${trace.id}`);
   await see(".notice", "n3@127.0.0.1 started after this trace did");
   await page.goto(base);
