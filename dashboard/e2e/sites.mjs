@@ -137,7 +137,8 @@ async function mqttLink({ B_MQTT, password, shots }, { page, base, device }) {
   }
   for (const section of ["Prefixes, retained messages and compression", "MQTT session"]) await button(section).click();
   await fill({ "name": "cloud", "server": B_MQTT, "remote_prefix": "p17/", "mqtt.keepalive": "20" });
-  for (const name of ["retained", "transit"]) await field(name).selectOption("true");
+  await field("retained").selectOption("sync");
+  await field("transit").selectOption("true");
   page.expectRefusal("/cluster/links", 400);
   await button("Create").click();
   await see('[data-field="send.0"][aria-invalid]');

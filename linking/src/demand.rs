@@ -27,15 +27,9 @@ const PAUSE_FACTOR: u32 = 10;
 /// retained messages (`retained = sync`), or to pass messages on to other remotes.
 fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
     let (link, local_cluster) = (&context.link, &*context.common.local_cluster);
-    if link.syncs_retained {
-        let all = link.prefixes.here(&link.topics).into_iter();
-        return all
-            .map(|filter| LocalSubscription {
-                filter: filter.to_string(),
-                source: Source::Retained,
-            })
-            .collect();
-    }
+    let synced = link.prefixes.here(&link.topics).into_iter().filter(|_| link.syncs_retained());
+    let synced =
+        synced.map(|it| LocalSubscription { filter: it.to_string(), source: Source::Retained });
     let mut demand = TransitDemand::new(local_cluster, &link.name);
     for other in state.links().list().filter(|other| link.transit && other.enable) {
         // Reuse the link's already parsed configuration if it has the replicated revision;
@@ -53,7 +47,7 @@ fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> 
             demand.learnt(&config, &route.filter, &route.id);
         }
     }
-    demand.finish().collect()
+    synced.chain(demand.finish()).collect()
 }
 
 /// The inputs of a link's filters.
@@ -115,7 +109,7 @@ pub(crate) fn of_mqtt_link(
     context: Arc<LinkContext>,
 ) -> impl Stream<Item = (Instant, Option<Vec<TopicFilter>>)> {
     let link = context.link.clone();
-    let follower = (!link.syncs_retained && !link.topics.is_empty()).then(|| {
+    let follower = (!link.subscribes_to_all() && !link.topics.is_empty()).then(|| {
         let is_relevant =
             move |it: &str| !link.prefixes.requested_filters(&link.topics, it).is_empty();
         Follower::new(context.common.ports.cluster.clone(), Arc::new(is_relevant))

@@ -2,6 +2,10 @@
 //! read them. A whole batch of messages needs only one delivery call and one reply, and wakes no
 //! other thread.
 
+mod replies;
+
+pub use replies::ControlReply;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,9 +19,9 @@ use spanmq_link_protocol::binding::Principal;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::forward::PING_REFUSED;
-use spanmq_link_protocol::inbound::{self, DropCause, Dropped, InboundLink, delivered_code};
+use spanmq_link_protocol::inbound::{self, DropCause, Dropped, InboundLink};
 use spanmq_link_protocol::message::{
-    LastTexts, MessageRecord, Qos, Received, is_compact, unbundle, write_codes,
+    LastTexts, MessageRecord, Qos, Received, is_compact, unbundle,
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
@@ -28,6 +32,7 @@ use crate::heartbeats::Heartbeats;
 use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry, Speaker};
+use replies::{of_bundles, ping_reply, verdict_of};
 
 /// The remote's MQTT client that sent the inbound packets.
 #[derive(Debug, Clone)]
@@ -55,20 +60,6 @@ pub struct ControlPublish {
     pub response_topic: Option<String>,
     /// The Correlation-Data property.
     pub correlation_data: Option<Bytes>,
-}
-
-/// The reply to one intercepted PUBLISH.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ControlReply {
-    /// PUBACK or PUBREC with this code.
-    Ack(ReasonCode),
-    /// PUBACK for a multi-message PUBLISH whose results differ, listed in the user property
-    /// [`CODES`].
-    ///
-    /// [`CODES`]: spanmq_link_protocol::message::CODES
-    AckEach(String),
-    /// DISCONNECT with this code and no acknowledgement.
-    Disconnect(ReasonCode),
 }
 
 /// A callback that receives one reply for each PUBLISH of a batch.
@@ -113,6 +104,7 @@ struct Deliveries {
     refusal: Option<Dropped>,
     /// Number and total bytes of the received messages, including dropped ones.
     received: (u64, u64),
+    is_from_spanmq: bool,
     places: Vec<usize>,
     records: Vec<MessageRecord>,
     /// For each record, its message ID if the remote might resend it and it needs deduplication.
@@ -186,7 +178,11 @@ impl Caller {
             return answer(verdicts);
         }
         let pending = Arc::new(Mutex::new(Gather::new(verdicts, deliveries.len(), answer)));
-        for Deliveries { name, link, places, mut records, ids, .. } in deliveries {
+        for Deliveries { name, link, places, mut records, ids, is_from_spanmq, .. } in deliveries {
+            if is_from_spanmq && records.iter().any(|it| it.retain) {
+                // The remote's backlog can arrive before this node has connected to it.
+                link.status.server().answers_fetches.lock().get_or_insert(true);
+            }
             self.note_skew(&link, &name, &records);
             crate::outlet::retime::incoming(&mut records, self.client.connected_at_ms);
             let pending = pending.clone();
@@ -256,6 +252,7 @@ impl Caller {
                 if spanmq_trace::is_on() || spanmq_trace::top::is_on() {
                     traced = decoded.as_ref().ok().map(|it| Box::new(it.message.clone()));
                 }
+                delivery.is_from_spanmq |= is_ours;
                 // SpanMQ remotes never resend QoS 0 messages, so those need no deduplication.
                 let is_qos0 = |r: &Received<MessageRecord>| r.message.qos == Qos::AtMostOnce;
                 may_repeat = !(is_ours && decoded.as_ref().is_ok_and(is_qos0));
@@ -315,6 +312,7 @@ impl Caller {
             config,
             refusal,
             received: (0, 0),
+            is_from_spanmq: false,
             places: Vec::new(),
             records: Vec::new(),
             ids: Vec::new(),
@@ -381,15 +379,6 @@ impl Caller {
     }
 }
 
-/// The reply to an empty carrier, with which a remote asks whether this half works (W-37).
-fn ping_reply(refusal: Option<&Dropped>) -> ControlReply {
-    ControlReply::Ack(match refusal {
-        Some(Dropped { why: DropCause::LinkDisabled, .. }) => PING_REFUSED,
-        Some(refusal) => refusal.code,
-        None => ReasonCode::SUCCESS,
-    })
-}
-
 fn facts<'a>(config: &'a LinkConfig, holder: Option<&'a Principal>) -> InboundLink<'a> {
     InboundLink {
         enabled: config.enable && config.is_cluster_link(),
@@ -408,30 +397,6 @@ impl Drop for Caller {
     }
 }
 
-/// Combines per-message replies into one reply per PUBLISH. A PUBLISH may carry several messages;
-/// `bundles` has the number of messages in each PUBLISH.
-fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlReply> {
-    let mut verdicts = verdicts.into_iter();
-    let one = |count: &usize| {
-        let each: Vec<ControlReply> = verdicts.by_ref().take(*count).collect();
-        let first = each.first().cloned().unwrap_or(ControlReply::Ack(ReasonCode::SUCCESS));
-        if each.iter().all(|verdict| *verdict == first) {
-            return first;
-        }
-        let mut codes = Vec::with_capacity(each.len());
-        for verdict in each {
-            match verdict {
-                ControlReply::Ack(code) => codes.push(code),
-                // Disconnect instead of acknowledging, so that the remote resends the whole
-                // PUBLISH. Its messages that were already delivered are then deduplicated by ID.
-                other => return other,
-            }
-        }
-        ControlReply::AckEach(write_codes(&codes))
-    };
-    bundles.iter().map(one).collect()
-}
-
 /// Records message IDs for deduplication, which must happen only after delivery (W-44).
 fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     let mut seen = link.seen.lock();
@@ -444,53 +409,4 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     }
     let held = delivered.iter().filter(|delivered| **delivered == Outcome::Held).count();
     link.status.inbound.delivered.fetch_add(held as u64, Ordering::Relaxed);
-}
-
-fn verdict_of(delivered: Outcome) -> ControlReply {
-    if !delivered.is_final() {
-        // Disconnect, so that the remote resends the message. EMQX would not resend it after
-        // an acknowledgement, even one with an error code.
-        return ControlReply::Disconnect(ReasonCode::SERVER_BUSY);
-    }
-    // The subscribers have this message, and would get it again at each retry.
-    if delivered == Outcome::Refused(NOT_RETAINED) {
-        return ControlReply::Ack(delivered_code(true));
-    }
-    ControlReply::Ack(match delivered.for_publisher() {
-        Outcome::Held => delivered_code(true),
-        // The remote would retry an invalid topic, and hold back other messages meanwhile.
-        Outcome::NoSubscribers | Outcome::Refused(ReasonCode::TOPIC_NAME_INVALID) => {
-            delivered_code(false)
-        }
-        Outcome::Refused(code) => code,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn message_with_an_invalid_topic_is_dropped_without_a_refusal() {
-        let verdict = verdict_of(Outcome::Refused(ReasonCode::TOPIC_NAME_INVALID));
-        assert_eq!(verdict, ControlReply::Ack(ReasonCode::NO_MATCHING_SUBSCRIBERS));
-    }
-
-    #[test]
-    fn multi_message_publish_gets_one_ack_with_per_message_codes_if_results_differ() {
-        use ControlReply::{Ack, AckEach, Disconnect};
-        let verdicts =
-            |codes: &[u8]| codes.iter().map(|&code| Ack(code.into())).collect::<Vec<_>>();
-        let all = verdicts(&[0, 0x10, 0x10, 0, 0, 0x97, 0]);
-        let answers = of_bundles(&[1, 2, 3, 1], all);
-        assert_eq!(
-            answers,
-            [Ack(0.into()), Ack(0x10.into()), AckEach("0*2,151".into()), Ack(0.into())]
-        );
-        // If one message of a multi-message PUBLISH is refused temporarily, the reply is a
-        // DISCONNECT, so that the remote resends the whole PUBLISH.
-        let mut all = verdicts(&[0, 0, 0]);
-        all[1] = Disconnect(0x89.into());
-        assert_eq!(of_bundles(&[3], all), [Disconnect(0x89.into())]);
-    }
 }

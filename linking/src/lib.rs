@@ -22,6 +22,8 @@ mod counterpart;
 mod demand;
 mod events;
 mod expiry;
+mod fetch;
+mod fetch_state;
 mod forwarder;
 mod half_check;
 mod handshake;
@@ -80,6 +82,7 @@ pub use cap::InboundMeter;
 pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
+pub use fetch::{Asker, FetchQuery, Fetching};
 pub use heartbeats::Heartbeat;
 pub use hub::ReportedState;
 pub use inbound::{ControlPublish, ControlReply, InboundClient, OnReplies};
@@ -175,6 +178,9 @@ pub struct Linking {
     hub: Arc<Hub>,
     runtime: tokio::runtime::Handle,
     actor_ttl: Duration,
+    /// Limits the threads that read the store for other clusters' fetches.
+    fetch_turns: Arc<tokio::sync::Semaphore>,
+    relayed: fetch::relayed::Relayed,
 }
 
 impl Linking {
@@ -208,8 +214,7 @@ impl Linking {
             incarnations: Arc::new(Incarnations::open(links.join("incarnations"))),
         };
         let expiry_watch = ExpiryWatch::new(config.expiry, ports.clone());
-        let watch = expiry_watch.clone();
-        let supervisor = Supervisor::new(runtime.clone());
+        let (watch, supervisor) = (expiry_watch.clone(), Supervisor::new(runtime.clone()));
         supervisor.spawn("watch over remote actors", move || watch.clone().run());
         let (hub, absent_after) = (Hub::start(&common, &supervisor), config.site_absent_after);
         let parts = (common.clone(), hub.clone());
@@ -221,10 +226,9 @@ impl Linking {
         order::start(&common, config.lost_after, &supervisor);
         trace::start(&common, &supervisor);
         let reconciler = start_actors(common.clone())?;
-        let parts = (common.clone(), reconciler.clone());
-        supervisor
-            .spawn("checkups of links", move || health::run(parts.0.clone(), parts.1.clone()));
-        let heartbeats = Arc::new(Heartbeats::default());
+        let (own, actor) = (common.clone(), reconciler.clone());
+        supervisor.spawn("checkups of links", move || health::run(own.clone(), actor.clone()));
+        let (heartbeats, actor_ttl) = (Arc::new(Heartbeats::default()), config.expiry.ttl);
         Ok(Self {
             common,
             hub,
@@ -243,7 +247,9 @@ impl Linking {
             expiry_watch,
             heartbeats,
             runtime,
-            actor_ttl: config.expiry.ttl,
+            actor_ttl,
+            fetch_turns: tokio::sync::Semaphore::new(2).into(),
+            relayed: Default::default(),
         })
     }
 

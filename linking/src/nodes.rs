@@ -41,6 +41,8 @@ pub(crate) enum Kind {
     Reaches = 15,
     /// Has the node dial the remote of an MQTT link, to learn whether it could own that link.
     Dial = 16,
+    /// Has the runner of an MQTT link send a query for retained messages.
+    Fetch = 17,
 }
 
 pub(crate) fn request<'p>(

@@ -9,7 +9,7 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::message::MessageRecord;
 pub use spanmq_queue::Outcome;
-use spanmq_state::{Command, NodeId, Reply, RetainedMessage, State};
+use spanmq_state::{Command, NodeId, Reply, RetainedMessage, Stamp, State};
 use spanmq_topic::Subscription;
 
 /// A boxed future that may be awaited on any thread.
@@ -64,6 +64,14 @@ pub trait LocalPublish: Send + Sync + 'static {
     /// `transit`. `done` is called
     /// on any thread with one outcome per record, once all are known.
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes);
+
+    /// Stores retained messages that were fetched over `link`, without delivering them. Each replaces the
+    /// write with the stamp beside it, unless its topic has had another since. Yields how many were refused.
+    fn keep(
+        &self,
+        link: Arc<str>,
+        values: Vec<(MessageRecord, Option<Stamp>)>,
+    ) -> BoxFuture<Result<usize, NoQuorum>>;
 
     /// Whether `source`, a link's name or a bridge's client ID, should wait for a subscriber on this
     /// node. Subscribers that read too slowly or have already lost messages are ignored.

@@ -110,10 +110,7 @@ impl Reconciler {
         for entry in wanted {
             self.follow(entry);
         }
-        let links = self.common.registry.all();
-        let links =
-            links.iter().map(|it| (it.entry.read().config.clone(), it.status.subacks.clone()));
-        self.common.registry.coverage.replace(links);
+        self.common.registry.index_topics();
     }
 
     /// Reconciles one link with its entry in the replicated list.

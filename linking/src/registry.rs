@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::backoff::PAUSE_MAX;
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::cap::{RateDemand, Volume};
-use spanmq_link_protocol::config::{DEFAULT_PRIORITY, LinkConfig};
+use spanmq_link_protocol::config::{DEFAULT_PRIORITY, LinkConfig, RetainedMode};
 use spanmq_link_protocol::dedup::DedupWindow;
 use spanmq_link_protocol::health_check::Checkup;
 use spanmq_link_protocol::hub::SiteDemand;
@@ -103,6 +103,7 @@ pub(crate) struct LinkState {
     /// everything.
     pub(crate) hub_demand: RwLock<Option<Arc<SiteDemand>>>,
     pub(crate) control: crate::control::channel::Channel,
+    pub(crate) fetches: crate::fetch_state::Fetches,
     pub(crate) region: crate::region_state::RegionTasks,
 }
 
@@ -135,8 +136,15 @@ impl LinkState {
             rate_demand: Mutex::default(),
             hub_demand: RwLock::default(),
             control: Default::default(),
+            fetches: Default::default(),
             region: Default::default(),
         })
+    }
+
+    /// Whether the link follows retained messages, unless this node knows that the remote offers none.
+    pub(crate) fn may_fetch(&self) -> bool {
+        self.entry.read().config.retained == RetainedMode::Follow
+            && *self.status.server().answers_fetches.lock() != Some(false)
     }
 
     /// Whether the link's buffer has neither opened nor failed to open yet.
@@ -280,6 +288,10 @@ impl Speakers {
         self.holder.as_ref()
     }
 
+    pub(crate) fn has(&self, connection: u64) -> bool {
+        self.connections.contains(&connection)
+    }
+
     pub(crate) fn joined(&mut self, speaker: Speaker, connection: u64) {
         self.holder.get_or_insert(speaker);
         self.connections.insert(connection);
@@ -311,6 +323,8 @@ pub(crate) struct Registry {
     /// The memory of the QoS 0 messages that wait for the store thread.
     pub(crate) waiting_bytes: Arc<AtomicU64>,
     pub(crate) coverage: Coverage,
+    /// The topics of the enabled links with `retained = follow`.
+    pub(crate) followed: Coverage<LinkState>,
     pub(crate) sources: crate::sources::Sources,
     pub(crate) marks: crate::marks::Marks,
     pub(crate) inbox: crate::control::Inbox,
@@ -323,6 +337,21 @@ pub(crate) struct Registry {
 impl Registry {
     pub(crate) fn new(signature: Arc<str>, space: DiskSpace, memory_bytes: u64) -> Self {
         Self { signature, space, memory_bytes, ..Self::default() }
+    }
+
+    /// Indexes the topics of the links. Call it after each change of them.
+    pub(crate) fn index_topics(&self) {
+        let links = Vec::from_iter(
+            self.all().into_iter().map(|it| (it.entry.read().config.clone(), it.clone())),
+        );
+        self.coverage.replace(
+            links.iter().map(|(link, state)| (link.clone(), state.status.subacks.clone())),
+        );
+        let followed =
+            links.iter().filter(|(link, _)| link.enable && link.retained == RetainedMode::Follow);
+        self.followed.cover(followed.flat_map(|(link, state)| {
+            link.prefixes.here(&link.topics).into_iter().map(|filter| (filter, state.clone()))
+        }));
     }
 
     pub(crate) fn report_loss(&self, link: &str, lost: &LossCounts) {

@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::num::NonZeroU16;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use actix::fut::wrap_stream;
@@ -20,6 +21,7 @@ use spanmq_link_protocol::replication::{
     Command, Event, Packet, PacketToken, Phase, Replication, ReplicationCounters,
     ReplicationSettings,
 };
+use spanmq_link_protocol::retained::fetch;
 use spanmq_reason_code::ReasonCode;
 use spanmq_topic::Subscription;
 
@@ -104,13 +106,15 @@ impl Replicator {
                 let LinkContext { common, link, state, .. } = &*self.context;
                 let client_id = routesync(&link.clientid, &NodeHash::of(&common.node));
                 let login = Login::link_protocol(link, state.status.server(), client_id);
+                let login = login.reading_up_to(common.packet_bytes_max.load(Ordering::Relaxed));
                 // Connect only once the incarnation number is on disk, as the remote gets it
                 // (W-11).
                 let incarnations = common.incarnations.clone();
                 client::connect(self, ctx, login, async move { incarnations.saved().await });
             }
             Command::Subscribe { topic } => {
-                let id = client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id));
+                let is_used = |id: &_| *id == fetch::PACKET_ID || self.waiting.contains_key(id);
+                let id = client::free_id(&mut self.next_id, is_used);
                 if let Some(connection) = &self.wire.connection {
                     connection.subscribe(id, &[topic], Purpose::Answers);
                 }
@@ -241,7 +245,7 @@ impl Replicator {
         let persistent =
             events(interest.follow_durable(), |one| local(&one.filter, Some(&one.session)))
                 .map(|wanted| (Feed::Persistent, wanted));
-        let unsubscribed = match self.context.link.syncs_retained || self.context.link.transit {
+        let unsubscribed = match self.context.link.syncs_retained() || self.context.link.transit {
             true => demand::of_cluster_link(self.context.clone())
                 .filter_map(|(_, changed)| async { changed })
                 .boxed(),
@@ -329,6 +333,8 @@ impl Connected for Replicator {
     }
 
     fn on_open(&mut self, info: OpenInfo, ctx: &mut Context<Self>) {
+        let state = self.context.state.clone();
+        client::send_queries(self, ctx, (&state.status.server(), &state.fetches), &info);
         let OpenInfo { remote, offers, round_trip, .. } = info;
         let topic = spanmq_link_protocol::topics::route(&self.context.common.local_cluster);
         client::send_control(self, ctx, topic, self.context.state.control.open());
@@ -355,6 +361,11 @@ impl Connected for Replicator {
             let event = match packet {
                 client::Packet::PubAck { id, code, .. } => {
                     self.waiting.remove(&id).map(|token| Event::PubAck { token, code })
+                }
+                client::Packet::SubAck { id: fetch::PACKET_ID, .. } => None,
+                client::Packet::Publish(Ok(it), None) if &*it.topic == fetch::ANSWER_TOPIC => {
+                    self.context.state.fetches.answered(&it.payload);
+                    None
                 }
                 client::Packet::SubAck { codes, .. } => {
                     let code = codes.first().copied().unwrap_or(ReasonCode::UNSPECIFIED_ERROR);

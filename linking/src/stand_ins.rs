@@ -58,7 +58,7 @@ fn stand_ins(state: &State) -> BTreeMap<String, NodeId> {
 /// runs a link and reaches the remote, it asks no other node.
 async fn survey(common: &Common, state: &LinkState) -> Option<(String, BTreeSet<NodeId>)> {
     let (link, cluster) = (state.entry.read().config.clone(), &common.ports.cluster);
-    if !(link.enable && link.is_cluster_link() && (link.syncs_retained || link.region.is_set())) {
+    if !(link.enable && link.is_cluster_link() && (link.syncs_retained() || link.region.is_set())) {
         return None;
     }
     let own = reaches(common, state);

@@ -40,10 +40,15 @@ struct Waiter {
 
 /// The local topic filters of all links, indexed by first level, so that a subscription that no
 /// link covers costs only a lookup.
-#[derive(Default)]
-pub(crate) struct Coverage(RwLock<HashMap<String, Vec<Covered>>>);
+pub(crate) struct Coverage<T = Waiting>(RwLock<HashMap<String, Vec<Covered<T>>>>);
 
-type Covered = (TopicFilter, Arc<Waiting>);
+type Covered<T> = (TopicFilter, Arc<T>);
+
+impl<T> Default for Coverage<T> {
+    fn default() -> Self {
+        Self(RwLock::default())
+    }
+}
 
 /// Returns a filter's first level as an index key. Both `+` and `#` map to `+`.
 fn first_level(filter: &str) -> &str {
@@ -53,21 +58,10 @@ fn first_level(filter: &str) -> &str {
 
 impl Coverage {
     pub(crate) fn replace(&self, links: impl Iterator<Item = (Arc<LinkConfig>, Arc<Waiting>)>) {
-        // Skip links that sync retained messages: they always subscribe to all their topics on the
-        // remote, so no SUBACK needs to wait for them.
-        let links = links.filter(|(link, _)| link.enable && !link.syncs_retained);
+        let links = links.filter(|(link, _)| link.enable && !link.subscribes_to_all());
         self.cover(links.flat_map(|(link, waiting)| {
             link.prefixes.here(&link.topics).into_iter().map(move |it| (it, waiting.clone()))
         }));
-    }
-
-    /// Replaces all filters.
-    pub(crate) fn cover(&self, filters: impl Iterator<Item = Covered>) {
-        let mut all = HashMap::<_, Vec<_>>::new();
-        for (filter, waiting) in filters {
-            all.entry(first_level(&filter).to_owned()).or_default().push((filter, waiting));
-        }
-        *self.0.write() = all;
     }
 
     /// Delays the SUBACK of `subscription` for each online link whose topics overlap `filter`. The
@@ -79,19 +73,38 @@ impl Coverage {
         subscription: impl Fn() -> LocalSubscription,
         suback: &mut Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>,
     ) {
-        let all = self.0.read();
-        let mut hold = |covered: &Vec<Covered>| {
-            for (_, waiting) in covered.iter().filter(|(topic, waiting)| {
-                waiting.is_open.load(Ordering::Relaxed) && intersect(filter, topic).is_some()
-            }) {
+        self.for_each(filter, |waiting| {
+            if waiting.is_open.load(Ordering::Relaxed) {
                 let suback = suback.get_or_insert_with(|| mpsc::channel(1)).0.clone();
                 waiting.waiters.lock().push(Waiter { subscription: subscription(), suback });
                 waiting.has_more.notify_one();
             }
+        });
+    }
+}
+
+impl<T> Coverage<T> {
+    /// Replaces all filters.
+    pub(crate) fn cover(&self, filters: impl Iterator<Item = Covered<T>>) {
+        let mut all = HashMap::<_, Vec<_>>::new();
+        for (filter, waiting) in filters {
+            all.entry(first_level(&filter).to_owned()).or_default().push((filter, waiting));
+        }
+        *self.0.write() = all;
+    }
+
+    /// Visits the links whose topics overlap `filter`. A link comes again only for another first level.
+    pub(crate) fn for_each(&self, filter: &str, mut visit: impl FnMut(&T)) {
+        let all = self.0.read();
+        let mut visit = |covered: &Vec<Covered<T>>| {
+            let links = covered.chunk_by(|a, b| Arc::ptr_eq(&a.1, &b.1));
+            let links = links
+                .filter_map(|it| it.iter().find(|(topic, _)| intersect(filter, topic).is_some()));
+            links.for_each(|(_, link)| visit(link));
         };
         match first_level(filter) {
-            "+" => all.values().for_each(hold),
-            level => [level, "+"].into_iter().filter_map(|it| all.get(it)).for_each(&mut hold),
+            "+" => all.values().for_each(visit),
+            level => [level, "+"].into_iter().filter_map(|it| all.get(it)).for_each(&mut visit),
         }
     }
 }

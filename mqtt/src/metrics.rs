@@ -227,6 +227,9 @@ metrics! {
     /// SUBACKs sent after a timeout, before every link had told its remote about the new
     /// subscription.
     subscribes_unannounced: Counter,
+    /// SUBACKs sent after a timeout, before every link had fetched the retained messages of the new
+    /// subscription.
+    subscribes_unfetched: Counter,
     /// Wills published.
     wills_published: Counter,
     /// Wills not published because their client was no longer allowed to publish them.

@@ -95,7 +95,8 @@ pub struct LinkBody {
     /// Prefix of the link's topics at the remote. It ends with `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote_prefix: Option<String>,
-    /// `off` (default), or `sync` to keep copies of the remote's retained messages in this cluster.
+    /// `follow` (default) fetches a SpanMQ remote's retained messages for each new subscriber, `sync` keeps
+    /// copies of all, and `off` of none. An update that omits it leaves `off` as it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained: Option<String>,
     /// Whether messages received over this link may be forwarded over other links. Default: false.

@@ -101,6 +101,7 @@ impl RetainedSource for BrokerPort {
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
         let page = self.0.look(|state| state.retained().page(filter, cursor, limit));
         let retained = page.0.into_iter().map(|(topic, retained)| Retained {
+            fetched_at: retained.fetched_at(),
             topic: topic.as_str().into(),
             message: retained.message.clone(),
             expiry_at_ms: retained.expiry_at_ms,
@@ -228,6 +229,14 @@ impl linking::LocalPublish for LinkingPort {
         done: linking::OnOutcomes,
     ) {
         done(vec![linking::Outcome::NoSubscribers; records.len()]);
+    }
+
+    fn keep(
+        &self,
+        _: Arc<str>,
+        values: Vec<(MessageRecord, Option<spanmq_state::Stamp>)>,
+    ) -> BoxFuture<Result<usize, linking::NoQuorum>> {
+        Box::pin(async move { Ok(values.len()) })
     }
 
     fn is_behind(&self, _: Arc<str>) -> BoxFuture<bool> {

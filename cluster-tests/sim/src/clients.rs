@@ -9,6 +9,7 @@ mod publisher;
 mod resident;
 mod rivals;
 mod sensors;
+pub(crate) mod settings;
 mod subscriber;
 pub(crate) mod truck;
 
@@ -66,6 +67,7 @@ pub(crate) struct Clients {
     /// The filters below [`ROUTE_FILTER`] that have a subscriber.
     pub(crate) routes: RefCell<BTreeSet<String>>,
     pub(crate) trucks: RefCell<Trucks>,
+    pub(crate) settings: RefCell<settings::Settings>,
 }
 
 impl Clients {
@@ -132,6 +134,10 @@ impl Clients {
         spawn_local(rivals::run(["rival-0", "rival-1"].map(|it| client(it, Cluster::A, false))));
         spawn_local(sensors::run(client("sensor", Cluster::A, false)));
         spawn_local(churn::run(client("churn", Cluster::A, false)));
+        if let Some((writer, visitor)) = plan.link.and_then(settings::clusters) {
+            spawn_local(settings::write(client("operator", writer, false)));
+            spawn_local(settings::visit(client("visitor", visitor, false)));
+        }
         // Of two voters, neither can go on without the other.
         for node in plan.nodes(Cluster::A).filter(|_| plan.nodes(Cluster::A).len() > 2) {
             spawn_local(resident::run(self.clone(), node, plan.lost_after()));

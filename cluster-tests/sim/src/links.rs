@@ -8,7 +8,9 @@ use spanmq_sites::{Identity, Invitation, Site, Terms};
 use spanmq_state::command::LinkCommand;
 use spanmq_state::{Command, State};
 
-use crate::clients::{DEVICE_FILTER, LIVE_FIRST, ROUTE_FILTER, TO_B, URGENT, topic, truck};
+use crate::clients::{
+    DEVICE_FILTER, LIVE_FIRST, ROUTE_FILTER, TO_B, URGENT, settings, topic, truck,
+};
 use crate::machines;
 use crate::plan::{Buffer, Cluster, Link, LinkKind};
 use crate::world::World;
@@ -19,7 +21,16 @@ fn to_a(link: Link) -> Vec<&'static str> {
     ["t/b/#", ROUTE_FILTER]
         .into_iter()
         .chain(link.syncs_retained.then_some(DEVICE_FILTER))
+        .chain(settings_for(Cluster::A, link))
         .collect()
+}
+
+fn to_b(link: Link) -> Vec<&'static str> {
+    TO_B.into_iter().chain(settings_for(Cluster::B, link)).collect()
+}
+
+fn settings_for(visitor: Cluster, link: Link) -> Option<&'static str> {
+    settings::clusters(link).filter(|it| it.1 == visitor).map(|_| settings::FILTER)
 }
 
 /// Adds the options that a plan has drawn to the settings of a link.
@@ -81,15 +92,15 @@ impl World {
             LinkKind::Emqx => self.create(a, b, with_options(half(a, &to_a(link)), link))?,
             LinkKind::Cluster => {
                 self.create(a, b, with_options(half(a, &to_a(link)), link))?;
-                self.create(b, a, with_options(half(b, &TO_B), link))?;
+                self.create(b, a, with_options(half(b, &to_b(link)), link))?;
             }
             LinkKind::Mqtt => {
                 let topics = to_a(link);
                 let settings = json!({"protocol": "mqtt", "clientid": "clink-a", "topics": topics, "send": TO_B});
                 self.create(a, b, with_options(settings, link))?;
             }
-            LinkKind::Site => self.invite((a, &TO_B), (b, &to_a(link)), link)?,
-            LinkKind::OnDemand => self.invite((b, &to_a(link)), (a, &TO_B), link)?,
+            LinkKind::Site => self.invite((a, &to_b(link)), (b, &to_a(link)), link)?,
+            LinkKind::OnDemand => self.invite((b, &to_a(link)), (a, &to_b(link)), link)?,
         }
         if !self.plan.nodes(c).is_empty() {
             self.create(b, c, half(b, &[]))?;

@@ -72,6 +72,7 @@ impl World {
             first(lost.chain(judge.wrong_state(stores)))
         });
         let found = found.or_else(|| self.backlog()).or_else(|| self.wrong_routes());
+        let found = found.or_else(|| self.clients.settings.borrow().wrong());
         found.or_else(|| self.wrong_trucks()).or_else(|| self.wrong_logins())
     }
 

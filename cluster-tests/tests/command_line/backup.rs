@@ -248,3 +248,41 @@ fn more_web_ui_users_than_one_request_takes_are_restored() -> anyhow::Result<()>
     as_admin(&new, "new password", &["restore", &path, "--yes"], 0)?;
     ["admin", "u500"].iter().try_for_each(|name| new.rest().login(name, "old password").map(drop))
 }
+
+#[test]
+fn restore_keeps_later_retained_writes_unless_it_is_told_to_overwrite_them() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let node = start(dir.path(), "hub", "a password")?;
+    let admin = |words: &[&str]| as_admin(&node, "a password", words, 0).map(|it| it.0);
+    let retain = |values: &[(&str, &str)]| {
+        values.iter().try_for_each(|(topic, payload)| {
+            let body = json!({ "topic": topic, "payload": payload, "qos": 1, "retain": true });
+            node.rest().post("/publish", &body).map(drop)
+        })
+    };
+    let stored = || {
+        ["changed", "deleted", "same", "removed"].map(|topic| {
+            let found = node.rest().get(&format!("/mqtt/retainer/message/{topic}"));
+            found.and_then(|it| it.expect(200)).ok().map(|it| it["payload"].clone())
+        })
+    };
+    retain(&[("changed", "old"), ("deleted", "old"), ("same", "old"), ("removed", "old")])?;
+    let path = dir.path().join("night.backup").to_string_lossy().into_owned();
+    admin(&["backup", &path])?;
+    let [old, ..] = stored();
+    retain(&[("changed", "new"), ("deleted", "")])?;
+    node.rest().delete("/mqtt/retainer/message/removed")?.expect(204)?;
+    let [new, ..] = stored();
+    assert!(old.is_some() && old != new);
+
+    for flag in ["--dry-run", "--yes"] {
+        let report = admin(&["restore", &path, flag])?;
+        assert!(report.contains("2 retained topics with a later write"), "{report}");
+    }
+    assert_eq!(stored(), [new, None, old.clone(), old.clone()]);
+    admin(&["restore", &path, "--yes", "--overwrite-retained"])?;
+    assert!(stored().iter().all(|it| *it == old), "{:?}", stored());
+    retain(&[("changed", "newer")])?;
+    assert_ne!(stored()[0], old);
+    Ok(())
+}

@@ -9,8 +9,10 @@ use serde_json::json;
 
 // W-42: a message from a link only goes to the local subscribers.
 #[test]
-fn retained_message_from_a_link_is_delivered_but_not_retained() -> anyhow::Result<()> {
+fn retained_message_from_a_link_that_keeps_none_is_only_delivered() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
+    change_link(&b, "a", &json!({ "retained": "off" }))?;
+    running(&b, "a")?;
     let mut live = Client::simple(b.nodes[0].mqtt_port(), "live")?;
     live.subscribe("g/#", 1)?;
     routes_learnt(&a.nodes[0], "b", 1)?;

@@ -8,6 +8,7 @@ mod device_state;
 mod digests;
 mod disabling;
 mod file_edits;
+mod following;
 mod keep_alive;
 mod limits;
 mod metered;

@@ -83,3 +83,29 @@ fn retained_sync_stops_without_loss_if_the_remote_forces_one_client_id() -> Resu
     assert!(link["status"] == "running" && !link.to_string().contains("session_lost"), "{link}");
     Ok(())
 }
+
+#[test]
+fn link_that_breaks_at_each_trial_login_still_compares_with_a_spanmq_remote() -> Result<()> {
+    let hub = single(HUB)?;
+    let line = proxy(port(&hub))?;
+    // The delay leaves time to end the link's connection between the trial's login and the answer to its ping.
+    let slow = Fault { delay: std::time::Duration::from_millis(500), ..Fault::default() };
+    line.set(slow);
+    let site = site(line.address().port(), json!({ "retained": "sync" }))?;
+    let rest = hub.nodes[0].rest();
+    for _ in 0..2 {
+        for is_connected in [true, false] {
+            eventually(3 * SETTLE, || {
+                let reader = rest.get("/clients/site:retained")?.expect(200).unwrap_or_default();
+                ensure!((reader["connected"] == true) == is_connected, "{reader}");
+                Ok(())
+            })?;
+        }
+        line.set(Fault::reset());
+        is_down(&site, HUB)?;
+        line.set(slow);
+    }
+    let link = link_becomes(&site, HUB, |it| it["retained_sync"]["state"] == "complete")?;
+    assert!(!link["warnings"].to_string().contains("clientid_shared"), "{link}");
+    Ok(())
+}

@@ -117,12 +117,14 @@ fn backup_import_too_large_for_the_raft_log_is_refused_with_413() -> anyhow::Res
     client.publish_retained("image", &vec![b'x'; 1_000_000], 1)?;
     let admin = node.rest().login("admin", "a long password")?;
     let backup = admin.post("/backup/retained", &json!({}))?.expect(200)?;
+    // A restore skips the values that the cluster has.
+    admin.delete("/mqtt/retainer/message/image")?.expect(204)?;
     let restore = |count| {
         let retained = vec![&backup["retained"][0]; count];
         admin.post("/backup/import", &json!({ "version": 1, "retained": retained }))
     };
     restore(9)?.expect_text(413, "smaller requests")?;
-    restore(2)?.expect(204).map(drop)
+    restore(1)?.expect(204).map(drop)
 }
 
 // L8: the session holds 10 messages in memory and 20 on disk; the oldest are evicted.

@@ -7,7 +7,7 @@ const LABELS: Record<string, Key> = {
   "`send`": "form.send",
   "`inbound`": "form.inbound",
   "send": "form.send",
-  "retained": "form.retained",
+  "retained": "form.retained_mode",
   "remote_prefix": "form.remote_prefix",
   "dead_letter_topic": "sink.dead_letter",
   "live_first": "budget.live_first",

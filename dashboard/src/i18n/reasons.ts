@@ -319,9 +319,13 @@ export const REASONS: Record<string, Entry> = {
     en: ["The hub asks for topics beyond this site's ceiling. That direction keeps its former filters until you approve.", "If the hub may use these topics, approve them. Otherwise ask its operator to take the edit back."],
     zh: ["中心要求的主题超出了本站点的上限。在您批准之前，该方向继续使用原有的过滤器。", "若允许中心使用这些主题，请批准；否则请让中心的管理员撤回修改。"],
   },
+  retained_fetch_failed: {
+    en: ["Retained messages could not be fetched from the remote, so new subscribers get the last known ones.", "The status message names the cause. If the remote refuses, set retained = follow on its half of a cluster link, or allow an MQTT link's user to subscribe to the filter."],
+    zh: ["无法从远程获取保留消息，新订阅者将收到最后已知的值。", "请查看详情。若远程拒绝，请在集群连接的远程一侧设置 retained = follow，或允许 MQTT 连接的用户订阅该过滤器。"],
+  },
   retained_not_synced: {
-    en: ["Retained messages in this cluster match the link's topics, but the link does not sync retained messages.", "Live messages cross as usual. If both sides should have the same retained messages, set retained = sync; otherwise no action is needed."],
-    zh: ["本集群有与该连接的主题匹配的保留消息，但该连接不同步保留消息。", "实时消息照常传输。若希望两端的保留消息一致，请设置 retained = sync；否则无需处理。"],
+    en: ["Retained messages in this cluster match the link's topics, but the link does not sync retained messages.", "Live messages cross as usual. If subscribers should get the remote's retained messages, set retained = follow, or retained = sync if the remote is another broker; otherwise no action is needed."],
+    zh: ["本集群有与该连接的主题匹配的保留消息，但该连接不同步保留消息。", "实时消息照常传输。若希望订阅者收到远程的保留消息，请设置 retained = follow；远程为其他代理时请设置 retained = sync；否则无需处理。"],
   },
   retained_sync_limited: {
     en: ["The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.", "Use a remote that supports MQTT 5, or lower links.resync_interval to compare more often."],
@@ -402,6 +406,8 @@ export const BECAUSE: Record<string, string> = {
   "it matches send; the link is paused, so it is kept": "匹配发送主题；连接已暂停，消息会被缓存。",
   "it matches send; the link is down, so it is kept": "匹配发送主题；连接已断开，消息会被缓存。",
   "the hub has no subscriber, so it is sent only if it is retained": "匹配发送主题，但中心没有订阅者；只有保留消息会被发送。",
+  "the remote has no subscriber, so it is sent only if it is retained": "远程没有订阅者，因此仅当它是保留消息时才发送",
+  "no client here subscribes to it, so it comes only if it is retained": "本集群没有客户端订阅它，因此仅当它是保留消息时才会到达",
   "it matches send": "匹配发送主题。",
   "the remote has not told us any route yet": "远程集群尚未告知任何路由。",
   "no filter that the remote asked for matches": "远程集群请求的主题过滤器均不匹配。",

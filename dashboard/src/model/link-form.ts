@@ -39,7 +39,7 @@ export interface LinkForm extends BudgetForm {
   limitsSend: boolean;
   localPrefix: string;
   remotePrefix: string;
-  syncRetained: boolean;
+  retained: string;
   transit: boolean;
   allowTrace: boolean;
   compression: string;
@@ -110,7 +110,7 @@ const choice = (value: unknown): Choice =>
 
 const texts = (value: unknown): string[] => (Array.isArray(value) ? value.map(String) : []);
 
-function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "limitsSend" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "allowTrace" | "compression" | "sink" | "mqtt"> {
+function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "limitsSend" | "localPrefix" | "remotePrefix" | "retained" | "transit" | "allowTrace" | "compression" | "sink" | "mqtt"> {
   const mqtt = link.mqtt ?? {};
   return {
     protocol: text(link.protocol, "link"),
@@ -118,7 +118,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
     limitsSend: Array.isArray(link.send),
     localPrefix: text(link.local_prefix),
     remotePrefix: text(link.remote_prefix),
-    syncRetained: link.retained === "sync",
+    retained: text(link.retained, "follow"),
     transit: link.transit === true,
     allowTrace: link.allow_trace === true,
     compression: text(link.compression, "auto"),
@@ -305,11 +305,11 @@ function allJson(form: LinkForm, stored?: Link): Json {
   return body;
 }
 
-/** Writes prefixes and other forwarding options. Defaults are omitted. */
+/** Writes prefixes and other forwarding options. Defaults are omitted, but an omitted `retained` would keep a stored `off`. */
 function putCrossing(body: Json, form: LinkForm): void {
   put(body, "local_prefix", form.localPrefix.trim());
   put(body, "remote_prefix", form.remotePrefix.trim());
-  put(body, "retained", form.syncRetained ? "sync" : undefined);
+  put(body, "retained", isSink(form.protocol) ? undefined : form.retained);
   put(body, "transit", form.transit || undefined);
   put(body, "allow_trace", form.allowTrace || undefined);
   put(body, "compression", form.compression === "auto" ? undefined : form.compression);

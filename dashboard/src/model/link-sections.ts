@@ -18,7 +18,7 @@ const CROSSING: Section = {
   name: "crossing",
   title: "form.crossing",
   fields: /^(local_prefix|remote_prefix|retained|transit|allow_trace|compression)$/,
-  values: (form) => [form.localPrefix, form.remotePrefix, form.syncRetained, form.transit, form.allowTrace, form.compression],
+  values: (form) => [form.localPrefix, form.remotePrefix, form.retained, form.transit, form.allowTrace, form.compression],
 };
 const MQTT: Section = { name: "mqtt", title: "form.mqtt", fields: /^mqtt\./, values: () => null };
 const INBOUND: Section = { name: "inbound", title: "form.inbound", fields: /^inbound\./, values: (form) => form.inbound };

@@ -45,7 +45,7 @@ test("advice names controls, except for settings that have none", () => {
     expect(keys.filter((key) => !elsewhere.test(key))).toEqual([]);
   }
   expect(["no filter of send matches", "the site's to_site excludes it"].map(withLabels).join()).not.toMatch(/of send|to_site/);
-  expect(withLabels("Set ssl.verify = verify_peer, or retained = sync.")).toMatch(/^Set “TLS Verify” = \w+, or “Sync Retained Messages” = \w+\.$/);
+  expect(withLabels("Set ssl.verify = verify_peer, or retained = sync.")).toMatch(/^Set “TLS Verify” = \w+, or “Retained Messages” = \w+\.$/);
 });
 
 test("a topic or host that looks like a setting stays as it is", () => {

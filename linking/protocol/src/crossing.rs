@@ -109,7 +109,7 @@ pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result
 
 /// Whether an MQTT link keeps the remote's retained message of a local topic up to date.
 pub fn sends_synced(link: &LinkConfig, topic: &str) -> bool {
-    link.syncs_retained && link.mqtt.as_ref().is_some_and(|it| it.retain) && sends(link, topic)
+    link.syncs_retained() && link.mqtt.as_ref().is_some_and(|it| it.retain) && sends(link, topic)
 }
 
 /// Whether an MQTT link sends the messages of a local topic.

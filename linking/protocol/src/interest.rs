@@ -24,7 +24,8 @@ pub enum Source {
         group: String,
         session: String,
     },
-    /// The implicit subscription of `retained = sync` to all of the link's `topics`.
+    /// The implicit subscription of `retained = sync` to all of the link's `topics`. A SpanMQ remote
+    /// sends only retained messages for its routes.
     Retained,
     /// A route learnt from another remote, passed on so that messages can transit this cluster.
     /// `path` lists the clusters that the route came through, joined by `+`.

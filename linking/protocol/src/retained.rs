@@ -5,8 +5,10 @@
 //! predate the link, messages lost in an outage, and concurrent writes on both sides.
 
 mod backlogs;
+mod codec;
 mod conflict;
 pub mod digest;
+pub mod fetch;
 pub mod initial;
 mod reading;
 mod silence;

@@ -138,7 +138,7 @@ impl UnsyncedStatus {
         topic: &Arc<str>,
         is_retained: impl Fn(&str) -> bool,
     ) {
-        let is_synced = link.syncs_retained && receives(link, topic);
+        let is_synced = link.syncs_retained() && receives(link, topic);
         if !is_synced && !self.topic.as_deref().is_some_and(is_retained) {
             self.topic = Some(topic.clone());
         }

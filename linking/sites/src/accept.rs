@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use spanmq_link_protocol::config::{
-    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create,
+    LinkConfig, ParseContext, PathBase, RetainedMode, Reveal, all_errors_text, merge, parse_create,
 };
 use spanmq_link_protocol::retained::initial;
 use spanmq_state::{Command, Revision, State};
@@ -28,7 +28,7 @@ impl Acceptance {
     /// send the retained messages that it already has, unless retained sync does that.
     pub fn settings(&self) -> Vec<Command> {
         let pending = Some(initial::PENDING.to_owned());
-        let initial = (!self.link.syncs_retained).then(|| (initial::key(&self.link), pending));
+        let initial = (!self.link.syncs_retained()).then(|| (initial::key(&self.link), pending));
         let all = first_settings(&self.link).into_iter().chain(initial);
         all.filter(|_| self.is_change && !self.link.is_cluster_link()).map(put).collect()
     }
@@ -168,6 +168,9 @@ impl Invitation {
             merge(&mut body, &json!({ "inbound": inbound }));
         }
         merge(&mut body, &self.terms.settings());
+        if stored.is_some_and(|it| it.retained == RetainedMode::Off) && !self.terms.sync_retained {
+            merge(&mut body, &json!({ "retained": RetainedMode::Off }));
+        }
         let own =
             json!({ "name": name, "clientid": login, "username": login, "password": password });
         merge(&mut body, &own);

@@ -48,9 +48,9 @@ impl Invitation {
             let stored = links(state, &own).find(|(link, _)| link.name == cluster);
             let (link, _) = stored.ok_or(NotAcceptable::Deleted)?;
             self.terms.to_site = link.topics.iter().map(ToString::to_string).collect();
-            edited_send = Some(link.send_limit);
             (self.terms.sync_retained, self.terms.allow_trace) =
-                (link.syncs_retained, link.allow_trace);
+                (link.syncs_retained(), link.allow_trace);
+            edited_send = Some(link.send_limit);
             self.terms.region = link.region;
         }
         let used = ClusterCommand::PutSetting { key: key.into(), value: Some(issued.into()) };

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ntex_mqtt::v5::codec::QoS;
 use spanmq_compress::{Compressor, Effort};
 use spanmq_link_protocol::config::Compression;
 use spanmq_link_protocol::forward::ClassTag;
@@ -15,6 +16,7 @@ use spanmq_link_protocol::line::{Liveness, Progress, Stall, Traffic};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Alias, Aliases, Remote, UNSENT_BYTES_MAX, Variant};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::retained::{digest, fetch};
 
 use super::budget::Budget;
 use super::decode::{Acknowledgement, Offers, Packet, Packets};
@@ -343,7 +345,22 @@ impl Connection {
 
     /// Asks a SpanMQ remote for a digest of the retained messages that match `filter`.
     pub(crate) fn ask_digest(&self, id: NonZeroU16, filter: &str, query: &str) {
-        self.send(encode::digest_query(id, filter, query));
+        self.send(encode::query(
+            id,
+            (&[filter.to_owned()], QoS::AtMostOnce),
+            digest::QUERY_PROPERTY,
+            query,
+        ));
+    }
+
+    /// Asks a SpanMQ remote for retained messages, with the right that the link's subscriptions need.
+    pub(crate) fn fetch(&self, filters: &[String], query: &str) {
+        self.send(encode::query(
+            fetch::PACKET_ID,
+            (filters, QoS::AtLeastOnce),
+            fetch::QUERY_PROPERTY,
+            query,
+        ));
     }
 
     pub(crate) fn unsubscribe(&self, id: NonZeroU16, filters: &[String]) {

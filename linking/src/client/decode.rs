@@ -19,6 +19,7 @@ use spanmq_link_protocol::message::{
 use spanmq_link_protocol::mqtt::{NODE_PROPERTY, Remote, Variant};
 use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
 use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
+use spanmq_link_protocol::retained::fetch::FETCH_OFFER;
 use spanmq_link_protocol::retained::initial;
 use spanmq_link_protocol::skew::TIME_PROPERTY;
 use spanmq_reason_code::ReasonCode;
@@ -45,6 +46,7 @@ pub(crate) struct Offers {
     /// the link's buffer.
     pub(crate) reads_reports: bool,
     pub(crate) answers_digests: bool,
+    pub(crate) answers_fetches: bool,
     pub(crate) takes_initial_values: bool,
     pub(crate) takes_control: bool,
     pub(crate) answers_pings: bool,
@@ -69,6 +71,7 @@ impl Offers {
             reads_bundles: all().any(|it| it == BUNDLE_OFFER),
             reads_reports: all().any(|it| it == HUB_OFFER),
             answers_digests: all().any(|it| it == DIGEST_OFFER),
+            answers_fetches: all().any(|it| it == FETCH_OFFER),
             takes_initial_values: all().any(|it| it == initial::OFFER),
             time_ms: all().find(|it| it.0 == TIME_PROPERTY).and_then(|it| it.1.parse().ok()),
             answers_pings: all().any(|it| it == spanmq_link_protocol::forward::PING_OFFER),

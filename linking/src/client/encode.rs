@@ -11,7 +11,6 @@ use smallvec::SmallVec;
 use spanmq_clock::{expiry_clock_ms, shift_ms};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, STATE_DOWN, Variant};
-use spanmq_link_protocol::retained::digest::QUERY_PROPERTY;
 
 use super::login::Login;
 
@@ -150,9 +149,15 @@ pub(super) fn subscribe(
     }))
 }
 
-pub(super) fn digest_query(packet_id: NonZeroU16, filter: &str, query: &str) -> Encoded {
+/// A SUBSCRIBE that the user property `name` turns into a query. It is authorized at `qos`.
+pub(super) fn query(
+    packet_id: NonZeroU16,
+    (filters, qos): (&[String], QoS),
+    name: &str,
+    query: &str,
+) -> Encoded {
     let options = v5::SubscriptionOptions {
-        qos: QoS::AtMostOnce,
+        qos,
         no_local: false,
         retain_as_published: false,
         retain_handling: v5::RetainHandling::NoAtSubscribe,
@@ -160,8 +165,8 @@ pub(super) fn digest_query(packet_id: NonZeroU16, filter: &str, query: &str) -> 
     of_v5(v5::Packet::Subscribe(v5::Subscribe {
         packet_id,
         id: None,
-        user_properties: vec![(text(QUERY_PROPERTY), text(query))],
-        topic_filters: vec![(text(filter), options)],
+        user_properties: vec![(text(name), text(query))],
+        topic_filters: filters.iter().map(|filter| (text(filter), options)).collect(),
     }))
 }
 

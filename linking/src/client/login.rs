@@ -85,6 +85,11 @@ impl Login {
         Self { client_id: self.client_id + suffix, ..self }
     }
 
+    /// Raises the size of the packets that are read.
+    pub(crate) fn reading_up_to(self, bytes: usize) -> Self {
+        Self { packet_bytes_max: self.packet_bytes_max.max(bytes), ..self }
+    }
+
     /// Connects only to `peer`, to which the server address with this index has resolved.
     pub(crate) fn at(self, position: usize, peer: SocketAddr) -> Self {
         Self { preferred: Some(position), peer: Some(peer), ..self }

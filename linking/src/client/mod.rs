@@ -37,7 +37,9 @@ pub use stages::Stage;
 pub(crate) use stages::{Failed, millis};
 pub(crate) use stream::Stream;
 pub(crate) use tls::check as check_tls;
-pub(crate) use wire::{Connected, OpenInfo, Task, Wire, check, connect, lose, send_control};
+pub(crate) use wire::{
+    Connected, OpenInfo, Task, Wire, check, connect, lose, send_control, send_queries,
+};
 
 use std::num::NonZeroU16;
 

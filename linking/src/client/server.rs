@@ -29,6 +29,8 @@ pub(crate) struct Server {
     pub(super) misses_aliases: AtomicBool,
     /// Whether the last connection led to a hub that understands a site's initial values.
     pub(crate) takes_initial_values: AtomicBool,
+    /// Whether the remote answers queries for retained messages, once this node knows.
+    pub(crate) answers_fetches: Mutex<Option<bool>>,
     pub(crate) nodes: Mutex<Nodes>,
     time: Mutex<Option<RemoteTime>>,
     pub(crate) meter: Arc<Meter>,

@@ -18,7 +18,9 @@ use super::connection::Connection;
 use super::decode::{Offers, Packet};
 use super::login::Login;
 use super::open::{Opened, open};
+use super::server::Server;
 use super::stages::Stage;
+use crate::fetch_state::Fetches;
 
 /// A reconnect tries the remote address of the previous connection first, but only if that
 /// connection was opened at least this long ago.
@@ -53,6 +55,8 @@ pub(crate) struct Wire {
     task: Option<Task>,
     /// The task that sends control messages on the connection.
     control: Option<Task>,
+    /// The task that sends queries for retained messages on it.
+    queries: Option<Task>,
     /// The address index and start time of the last connection. A reconnect tries that address
     /// first.
     preferred: Option<(usize, Instant)>,
@@ -73,7 +77,7 @@ impl Wire {
 
     /// Closes the connection with DISCONNECT, or aborts the attempt to open one.
     pub(crate) fn close(&mut self) {
-        (self.task, self.control) = (None, None);
+        (self.task, self.control, self.queries) = (None, None, None);
         self.connection.take().into_iter().for_each(|connection| connection.disconnect());
     }
 }
@@ -154,7 +158,8 @@ fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened)
 /// Drops the current connection for `reason`. During `on_lost`, the actor can still query it for
 /// the QoS 0 messages that TCP has acknowledged.
 pub(crate) fn lose<A: Connected>(actor: &mut A, ctx: &mut Context<A>, reason: Reason) {
-    (actor.wire().task, actor.wire().control) = (None, None);
+    let wire = actor.wire();
+    (wire.task, wire.control, wire.queries) = (None, None, None);
     actor.on_lost(reason, ctx);
     actor.wire().connection = None;
 }
@@ -179,4 +184,21 @@ pub(crate) fn send_control<A: Connected>(
         // One that exceeds the remote's packet size is lost, like any other at QoS 0.
         actor.wire().connection.iter().for_each(|it| _ = it.control(&topic, None, &payload, None));
     }));
+}
+
+/// Sends the link's queries for retained messages for as long as the current connection lasts, if the
+/// remote answers them.
+pub(crate) fn send_queries<A: Connected>(
+    actor: &mut A,
+    ctx: &mut Context<A>,
+    (server, fetches): (&Server, &Fetches),
+    info: &OpenInfo,
+) {
+    *server.answers_fetches.lock() = Some(info.offers.answers_fetches);
+    let bytes_max = info.remote.maximum_packet_size.map_or(usize::MAX, |it| it as usize);
+    actor.wire().queries = info.offers.answers_fetches.then(|| {
+        Task::of(fetches.open(bytes_max), ctx, |query, actor: &mut A, _| {
+            actor.wire().connection.iter().for_each(|it| it.fetch(&query.filters, &query.text));
+        })
+    });
 }

@@ -32,6 +32,7 @@ use spanmq_link_protocol::mqtt::{
 };
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
+use spanmq_link_protocol::retained::fetch;
 use spanmq_link_protocol::topics::{site_control, site_of, site_report};
 use tokio::sync::oneshot;
 
@@ -163,6 +164,7 @@ impl MqttLink {
         if self.run.take().is_some() {
             self.wire.close();
             self.context.state.warnings.lock().session = None;
+            *self.context.state.status.server().answers_fetches.lock() = None;
         }
     }
 
@@ -356,7 +358,10 @@ impl Connected for MqttLink {
         Reader::new(self.context.clone(), self.echoes.clone(), connection).batches()
     }
 
-    fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, info: OpenInfo, ctx: &mut Context<Self>) {
+        let state = self.context.state.clone();
+        client::send_queries(self, ctx, (&state.status.server(), &state.fetches), &info);
+        let OpenInfo { remote, offers, .. } = info;
         let has_control = self.open_control(offers.takes_control, ctx);
         let Some(run) = &mut self.run else { return };
         // The hub may answer a report with a control message, so wait for that subscription.
@@ -383,6 +388,7 @@ impl Connected for MqttLink {
                     self.run.iter_mut().for_each(|run| run.is_report_due = true);
                     continue;
                 }
+                Packet::SubAck { id: fetch::PACKET_ID, .. } => continue,
                 Packet::SubAck { id, codes } => Event::Answered { id, codes },
                 Packet::Pong => Event::Pong,
                 _ => continue,

@@ -44,7 +44,7 @@ async fn examine(
     let mut report = ProbeReport {
         done: stages,
         failed: None,
-        warnings: remote.limitations(&options, link.syncs_retained),
+        warnings: remote.limitations(&options, link.syncs_retained()),
         limits: Some((&remote).into()),
     };
     let filters =

@@ -16,6 +16,7 @@ use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Echoes, Variant};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::retained::fetch::ANSWER_TOPIC;
 use spanmq_link_protocol::topics::{site_control, site_of};
 use tokio::time::timeout;
 
@@ -84,7 +85,7 @@ impl Reader {
     }
 
     async fn deliver_batch(&mut self) -> Result<(), Reason> {
-        let (mut records, mut acknowledgements) = (Vec::new(), Vec::new());
+        let (mut records, mut acknowledgements, mut answers) = (Vec::new(), Vec::new(), Vec::new());
         if self.taken >= self.portion {
             self.portion = self.pacer.next_portion(std::mem::take(&mut self.taken)).await;
         }
@@ -101,6 +102,9 @@ impl Reader {
                     site::on_control(&self.context, &record.payload).await?;
                     acknowledgements.extend(acknowledgement);
                 }
+                Packet::Publish(Ok(record), None) if &*record.topic == ANSWER_TOPIC => {
+                    answers.push(record.payload)
+                }
                 Packet::Publish(message, acknowledgement) => {
                     records.extend(self.admit(message));
                     acknowledgements.extend(acknowledgement);
@@ -113,6 +117,8 @@ impl Reader {
         let delivery = timeout(self.connection.silence_max, self.context.deliver(records));
         delivery.await.map_err(|_| ReasonWord::DeliveryTimeout)??;
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
+        // A fetched value must not overtake its live message.
+        answers.iter().for_each(|it| self.context.state.fetches.answered(it));
         Ok(())
     }
 

@@ -1,5 +1,5 @@
 //! Requests between an MQTT link's runner (the node with the connection) and the other nodes:
-//! outbound messages, subscription confirmations and link state.
+//! outbound messages, subscription confirmations, queries for retained messages and link state.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use spanmq_link_protocol::term::DecodeLimits;
 use super::TICK;
 use super::ticks::ticks;
 use crate::context::LinkContext;
+use crate::fetch_state::{ANSWER_LIMIT, Request, Unanswered};
 use crate::nodes::{Kind, json, parse, request};
 use crate::outlet::retime;
 use crate::registry::LinkState;
@@ -26,6 +27,8 @@ const PHASE_PERIOD: Duration = Duration::from_millis(300);
 const ASK_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for requests that carry messages, which may be large.
 const OFFER_LIMIT: Duration = Duration::from_secs(600);
+/// The first byte of a response that has the remote's answer to a query, and not JSON.
+const ANSWERED: u8 = 0;
 /// Maximum message size, so that the batch that contains it fits in one frame between nodes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 
@@ -47,6 +50,10 @@ pub(crate) async fn answer(
     Some(match kind {
         Kind::Offer => json(&take(state, parse(&parts.next()?)?, parts.collect()).await),
         Kind::Confirm => json(&confirm_here(state, parse(&parts.next()?)?).await?),
+        Kind::Fetch => match fetch_here(state, parse(&parts.next()?)?).await {
+            Ok(answer) => [&[ANSWERED], &*answer].concat(),
+            Err(why) => json(&why),
+        },
         Kind::Phase => {
             let (_, (timed, _)) = state.status.view().replication.pop_first()?;
             let reason = timed.reason.map(|it| (it.word.as_str().to_owned(), it.detail));
@@ -134,6 +141,28 @@ pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Opti
         )
         .await?,
     )
+}
+
+async fn fetch_here(state: &LinkState, query: Request) -> Result<Bytes, Unanswered> {
+    match state.may_fetch() {
+        true => state.fetches.ask(query).await,
+        false => Err(Unanswered::NotOffered),
+    }
+}
+
+/// Sends a query for retained messages on the link's connection. A cluster link has one on each node.
+pub(crate) async fn fetch(context: &LinkContext, query: Request) -> Result<Bytes, Unanswered> {
+    let runner =
+        context.link.mqtt.as_ref().map(|_| context.runner().ok_or(Unanswered::Down)).transpose()?;
+    let Some(runner) = runner.filter(|it| *it != context.common.node_id) else {
+        return fetch_here(&context.state, query).await;
+    };
+    let request = request(Kind::Fetch, &context.link.name, [&*json(&query)]);
+    let answer = ask(context, runner, request, ANSWER_LIMIT).await.unwrap_or_default();
+    match answer.first() {
+        Some(&ANSWERED) => Ok(answer.slice(1..)),
+        _ => Err(parse(&answer).unwrap_or(Unanswered::Down)),
+    }
 }
 
 async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration) -> Option<Bytes> {

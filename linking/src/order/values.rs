@@ -186,7 +186,7 @@ async fn catch_up(common: &Common) -> bool {
 }
 
 /// How far each node that answers has sent a class.
-async fn all_fronts(common: &Common, link: &str, class: &str) -> Vec<(NodeId, Front)> {
+pub(crate) async fn all_fronts(common: &Common, link: &str, class: &str) -> Vec<(NodeId, Front)> {
     let nodes = nodes::others(common).into_iter().chain([common.node_id]);
     let ask = |node| async move { Some((node, Front::of(common, node, link, class).await?)) };
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
@@ -195,7 +195,7 @@ async fn all_fronts(common: &Common, link: &str, class: &str) -> Vec<(NodeId, Fr
 /// Whether the original of `value`, and what its publisher sent before, have left the buffers. A
 /// correction must not overtake them. They wait at the node that received them or, if that node's
 /// buffer was lost, at the one that has recovered it.
-fn is_sent(value: &Stamp, me: NodeId, fronts: &[(NodeId, Front)]) -> bool {
+pub(crate) fn is_sent(value: &Stamp, me: NodeId, fronts: &[(NodeId, Front)]) -> bool {
     let writer = if value.writer.node == 0 { me as u32 } else { value.writer.node };
     fronts.iter().all(|(node, front)| {
         let may_have_it = *node as u32 == writer || value.at_ms <= front.recovered_ms;

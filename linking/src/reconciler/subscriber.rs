@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use actix::Addr;
 use spanmq_host::LocalThread;
-use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::config::{LinkConfig, RetainedMode};
 use spanmq_link_protocol::interest::LocalSubscription;
 use spanmq_link_protocol::reason::ReasonWord;
 use tokio::task::JoinHandle;
 
 use crate::context::LinkContext;
+use crate::fetch;
 use crate::mqtt_handle::MqttHandle;
 use crate::mqtt_link::{self, MqttLink};
 use crate::replicator::{self, Replicator};
@@ -22,6 +23,8 @@ pub(super) struct Subscriber {
     comparing: Option<JoinHandle<()>>,
     /// The task that releases SUBACKs once the remote knows their subscriptions.
     confirming: JoinHandle<()>,
+    /// The task that fetches the retained messages of new subscriptions, with `retained = follow`.
+    fetching: Option<JoinHandle<()>>,
     /// The task that sends notes to the other region, if the link has `region` settings.
     notes: Option<JoinHandle<()>>,
 }
@@ -55,17 +58,29 @@ impl Subscriber {
             LinkActor::Mqtt(actor) => Some(actor.clone().recipient()),
             LinkActor::Link(_) | LinkActor::Sink => None,
         };
-        let comparing = link.sink.is_none().then(|| match link.syncs_retained {
+        let comparing = link.sink.is_none().then(|| match link.syncs_retained() {
             true => actix::spawn(crate::retained::run(context.clone(), mqtt)),
             false => actix::spawn(crate::retained::unsynced::run(context.clone())),
         });
-        let confirming = actix::spawn(confirm(context.clone(), actor.clone()));
+        let (own, asked) = (context.clone(), actor.clone());
+        let confirming = actix::spawn(async move {
+            own.state.status.subacks.serve(|all| confirm(&own, &asked, all)).await
+        });
+        let fetching = (link.retained == RetainedMode::Follow).then(|| {
+            let (own, asked) = (context.clone(), actor.clone());
+            let fetches =
+                fetch::run(context.clone(), async move |all| confirm(&own, &asked, all).await);
+            let room = fetch::room::keep(context.clone());
+            actix::spawn(async move {
+                tokio::join!(fetches, room);
+            })
+        });
         let notes = crate::region::start(&context);
-        Self { context, actor, comparing, confirming, notes }
+        Self { context, actor, comparing, confirming, fetching, notes }
     }
 
     fn tasks(&self) -> impl Iterator<Item = &JoinHandle<()>> {
-        self.comparing.iter().chain([&self.confirming]).chain(&self.notes)
+        self.comparing.iter().chain([&self.confirming]).chain(&self.fetching).chain(&self.notes)
     }
 
     pub(super) fn retire(&self) {
@@ -107,14 +122,18 @@ impl Subscriber {
     }
 }
 
-async fn confirm(context: Arc<LinkContext>, actor: LinkActor) {
-    let confirm = async |subscriptions: Vec<LocalSubscription>| match &actor {
+/// Tells for each subscription whether the remote has its routes, or the link is down.
+async fn confirm(
+    context: &LinkContext,
+    actor: &LinkActor,
+    subscriptions: Vec<LocalSubscription>,
+) -> Option<Vec<bool>> {
+    match actor {
         LinkActor::Link(actor) => actor.send(replicator::Confirm(subscriptions)).await.ok(),
         LinkActor::Sink => None,
         LinkActor::Mqtt(_) => {
             let filters = subscriptions.into_iter().map(|it| it.filter).collect();
-            mqtt_link::runner_requests::confirm(&context, filters).await
+            mqtt_link::runner_requests::confirm(context, filters).await
         }
-    };
-    context.state.status.subacks.serve(confirm).await;
+    }
 }

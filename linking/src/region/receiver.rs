@@ -106,7 +106,7 @@ impl Receiver {
 /// Has the link's retained messages compared with the remote's, if it syncs them.
 async fn compare_retained(shared: &Shared, link: &LinkState) -> Option<()> {
     let config = link.entry.read().config.clone();
-    if !config.syncs_retained {
+    if !config.syncs_retained() {
         return Some(());
     }
     let runner = shared.ports.cluster.runner(&config)?;

@@ -182,7 +182,7 @@ fn begin(context: &LinkContext, memory: &Memory, ours: &Retained, filter: String
 fn sort(context: &LinkContext, before: &Retained, retains: bool, search: Search) -> Findings {
     let (link, mut findings) = (&context.link, Findings::default());
     let now = context.common.ports.cluster.get(|state| state.retained().clone());
-    let transit = super::repair::transit_links(context);
+    let transit = super::repair::transit_links(&context.common);
     for (name, difference) in search.into_differences() {
         let step = match link.prefixes.inward(&name, None) {
             None => Step::Ignore,

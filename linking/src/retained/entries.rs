@@ -8,6 +8,8 @@ use spanmq_link_protocol::retained::digest::{Content, Entry, Version};
 use spanmq_state::{Retained, RetainedMessage, Stamp};
 use spanmq_topic::{TopicName, matches};
 
+use crate::ports::Cluster;
+
 /// The unexpired messages that match `filter`. It copies only one page at a time.
 pub(super) fn matching<'a>(
     retained: &'a Retained,
@@ -31,6 +33,36 @@ fn all_matching<'a>(
     pages.flatten()
 }
 
+/// The unexpired messages of one shard that match `filter`, and the next shard. It needs no snapshot, which
+/// would make writes copy their shards.
+pub(crate) fn section(
+    cluster: &(dyn Cluster + 'static),
+    filter: &str,
+    shard: usize,
+) -> (Vec<(TopicName, RetainedMessage)>, Option<usize>) {
+    let (mut values, next) = cluster.get(|it| it.retained().page_until(filter, shard, |_| true));
+    let now_ms = spanmq_clock::expiry_clock_ms();
+    values.retain(|(_, stored)| !stored.has_expired(now_ms, shift_ms));
+    (values, next)
+}
+
+/// The tombstones that match `filter`.
+pub(crate) fn deletions(cluster: &(dyn Cluster + 'static), filter: &str) -> Vec<(Arc<str>, Stamp)> {
+    cluster.get(|it| {
+        tombstones(it.retained(), filter).map(|(topic, stamp)| (topic.clone(), stamp)).collect()
+    })
+}
+
+fn tombstones<'a>(
+    retained: &'a Retained,
+    filter: &'a str,
+) -> impl Iterator<Item = (&'a Arc<str>, Stamp)> {
+    let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
+    // A name sorts before all others that begin with it.
+    let count = if filter.contains(['+', '#']) || filter.ends_with('/') { usize::MAX } else { 1 };
+    retained.deleted(prefix).take(count).filter(move |(topic, _)| matches(topic, filter))
+}
+
 /// The values and deletions that match `filter`, as digests cover them. The time that this takes
 /// grows with their number, so call it with a snapshot, on a thread that may block.
 ///
@@ -50,8 +82,7 @@ pub fn digest_entries(
             false => Some((name, version(&stored, &decode))),
         }
     });
-    let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
-    let deleted = retained.deleted(prefix).filter(|(topic, _)| matches(topic, filter));
+    let deleted = tombstones(retained, filter).filter(|(_, stamp)| !stamp.is_fetched());
     let deleted = deleted.filter_map(|(topic, stamp)| Some((name(topic)?, deletion(stamp))));
     values.chain(deleted).collect()
 }

@@ -5,10 +5,10 @@
 
 mod compare;
 mod digests;
-mod entries;
+pub(crate) mod entries;
 mod initial;
 mod reader;
-mod repair;
+pub(crate) mod repair;
 pub(crate) mod unsynced;
 
 pub use entries::digest_entries;
@@ -271,11 +271,11 @@ async fn may_read(
     let Some(mqtt) = mqtt.filter(|_| trials.reading(since) != Reading::Safe) else {
         return Ok(true);
     };
-    reader::trial(context).await?;
+    let has_own_session = reader::trial(context).await?;
     let (sender, pong) = oneshot::channel();
     mqtt.do_send(Ping(sender));
     let has_survived = pong.await.is_ok() && up_since(context) == Some(since);
-    trials.tried(since, has_survived);
+    trials.tried(since, has_survived || has_own_session);
     Ok(has_survived)
 }
 
@@ -344,7 +344,7 @@ impl crate::Linking {
         for state in self.common.registry.all() {
             let link = state.entry.read().config.clone();
             let is_runner = || self.common.ports.cluster.runner(&link) == Some(self.common.node_id);
-            if link.syncs_retained && is_runner() {
+            if link.syncs_retained() && is_runner() {
                 let received = topics.iter().filter(|topic| receives(&link, topic));
                 received.for_each(|topic| state.doubts.lock().suspect_topic(topic.clone()));
             }
@@ -365,7 +365,7 @@ pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
 /// Notes for retained sync that an MQTT link has received `record`, if it is retained. Its topic
 /// has already been mapped to the local one.
 pub(crate) fn received(context: &LinkContext, record: &mut MessageRecord) {
-    if record.retain && context.link.syncs_retained {
+    if record.retain && context.link.syncs_retained() {
         crossed(context, &record.topic, Direction::In);
         // If the retained message arrived late, schedule its topic for comparison with the remote.
         // It may be stale, because a hub forwards it even if the hub has a newer one.

@@ -45,10 +45,13 @@ fn login(context: &LinkContext) -> Login {
 /// Tests whether the remote accepts the login for reading retained messages, by connecting and
 /// disconnecting. Clean Start is off, so that an existing session is preserved. The next [`Reader`]
 /// discards any session that this creates.
-pub(super) async fn trial(context: &LinkContext) -> Result<(), Reason> {
+///
+/// Returns whether the remote has shown that this login has a session of its own: SpanMQ offers digests
+/// only under the reader's client ID. The link's connection then ends only for other reasons.
+pub(super) async fn trial(context: &LinkContext) -> Result<bool, Reason> {
     let opened = client::open(&login(context)).await.map_err(|failed| failed.reason)?;
     opened.connection.disconnect();
-    Ok(())
+    Ok(opened.offers.answers_digests)
 }
 
 /// Consumes retained messages as they arrive.

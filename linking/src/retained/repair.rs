@@ -19,7 +19,7 @@ use spanmq_state::{Command, Retained, Stamp};
 use spanmq_topic::matches;
 
 use crate::client::Login;
-use crate::context::LinkContext;
+use crate::context::{Common, LinkContext};
 use crate::store::Outbound;
 
 /// Number of topics to process before yielding to the thread's other tasks.
@@ -265,13 +265,13 @@ pub(super) fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>)
 }
 
 /// The names of the links whose messages may be forwarded over other links.
-pub(super) fn transit_links(context: &LinkContext) -> Vec<String> {
-    let links = context.common.registry.all().into_iter().map(|it| it.entry.read().config.clone());
+pub(crate) fn transit_links(common: &Common) -> Vec<String> {
+    let links = common.registry.all().into_iter().map(|it| it.entry.read().config.clone());
     links.filter(|link| link.transit).map(|link| link.name.clone()).collect()
 }
 
 /// The provenance that [`ours`] gives, from the stamp alone, so that no payload is read.
-pub(super) fn provenance(link: &LinkConfig, transit_links: &[String], stamp: Stamp) -> Provenance {
+pub(crate) fn provenance(link: &LinkConfig, transit_links: &[String], stamp: Stamp) -> Provenance {
     if stamp.came_over(Some(&link.name)) {
         Provenance::ThisLink
     } else if stamp.came_over(None) || transit_links.iter().any(|it| stamp.came_over(Some(it))) {
@@ -282,12 +282,16 @@ pub(super) fn provenance(link: &LinkConfig, transit_links: &[String], stamp: Sta
 }
 
 /// The deletion of `topic`. One that repeats an empty will must not supersede the wills of other clients.
-fn deletion(link: &LinkConfig, topic: &Arc<str>, is_will: bool) -> MessageRecord {
+pub(crate) fn deletion(link: &LinkConfig, topic: &Arc<str>, is_will: bool) -> MessageRecord {
+    empty_message(Login::publisher_id(link), topic, is_will)
+}
+
+pub(crate) fn empty_message(from: Arc<str>, topic: &Arc<str>, is_will: bool) -> MessageRecord {
     let id = rand::random();
     MessageRecord {
         id: if is_will { IdFlag::Will.set(id) } else { id },
         qos: Qos::AtLeastOnce,
-        from: Sender::Client(Login::publisher_id(link)),
+        from: Sender::Client(from),
         retain: true,
         dup: false,
         topic: topic.clone(),
@@ -324,7 +328,7 @@ fn date_after(record: &mut MessageRecord, written_ms: u64, ours: Option<Stamp>) 
 }
 
 /// Changes a message's timestamp while keeping its absolute expiry time.
-pub(super) fn redate(record: &mut MessageRecord, at_ms: u64) {
+pub(crate) fn redate(record: &mut MessageRecord, at_ms: u64) {
     let left_s = record.ends_ms().map(|ends| ends.saturating_sub(at_ms).div_ceil(1_000));
     record.properties.message_expiry_interval_s =
         left_s.map(|s| u32::try_from(s).unwrap_or(u32::MAX));

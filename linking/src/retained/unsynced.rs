@@ -50,14 +50,16 @@ pub(crate) async fn run(context: Arc<LinkContext>) {
     }
 }
 
-/// Looks for a local value on a topic that the link receives, or on a topic that it sends if the
+/// Looks for a local value on a topic that the link receives but does not fetch, or on a topic that it sends if the
 /// value is older than the link's settings. A later one has crossed with its retain flag.
 fn unsynced(context: &LinkContext) -> Option<Reason> {
     let (link, now_ms) = (&context.link, spanmq_clock::expiry_clock_ms());
     let (retained, configured) = context.common.ports.cluster.get(|state| {
         (state.retained().clone(), state.links().get(&link.name).map_or(0, |it| it.revision))
     });
-    let received = link.prefixes.here(&link.topics).into_iter().map(|filter| (filter, u64::MAX));
+    let received =
+        link.prefixes.here(&link.topics).into_iter().filter(|_| !context.state.may_fetch());
+    let received = received.map(|filter| (filter, u64::MAX));
     let sent = initial::filters(link).into_iter().map(|filter| (filter, configured));
     let (filter, _) = received.chain(sent).find(|(filter, before)| {
         matching(&retained, filter, now_ms).any(|(_, stored)| stored.revision < *before)

@@ -151,7 +151,7 @@ impl Remote {
     /// Whether it sends a topic only while that has a subscriber here.
     pub(super) fn sends_on_demand(&self) -> bool {
         match self {
-            Self::Link(_, link) => !link.syncs_retained && !link.transit,
+            Self::Link(_, link) => !link.subscribes_to_all() && !link.transit,
             Self::Site(site) => site.terms.on_demand,
         }
     }

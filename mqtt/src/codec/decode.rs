@@ -108,7 +108,7 @@ fn decode_v3(frame: Frame, bytes: &[u8]) -> Result<Packet, BadPacket> {
                 (filter.as_str().to_owned(), options)
             });
             let filters = filters.collect();
-            Ok(Packet::Subscribe(Subscribe { id: packet_id, filters, digest_query: None }))
+            Ok(Packet::Subscribe(Subscribe { id: packet_id, filters, query: None }))
         }
         Some(v3::Decoded::Packet(v3::Packet::Unsubscribe { packet_id, topic_filters }, _)) => {
             Ok(unsubscribe(packet_id, topic_filters))
@@ -161,6 +161,7 @@ fn unsubscribe(id: NonZeroU16, filters: Vec<ntex_bytes::ByteString>) -> Packet {
 }
 
 const DIGEST_QUERY_PROPERTY: &str = "spanmq-digest-query";
+const FETCH_QUERY_PROPERTY: &str = "spanmq-fetch-query";
 
 fn subscribe_v5(packet: v5::Subscribe) -> Subscribe {
     let id = packet.id.map(std::num::NonZeroU32::get);
@@ -178,9 +179,12 @@ fn subscribe_v5(packet: v5::Subscribe) -> Subscribe {
         };
         (filter.as_str().to_owned(), options)
     });
-    let query = packet.user_properties.iter().find(|(name, _)| &**name == DIGEST_QUERY_PROPERTY);
-    let digest_query = query.map(|(_, text)| text.to_string());
-    Subscribe { id: packet.packet_id, filters: filters.collect(), digest_query }
+    let query = packet.user_properties.iter().find_map(|(name, text)| match &**name {
+        DIGEST_QUERY_PROPERTY => Some((super::QueryKind::Digest, text.to_string())),
+        FETCH_QUERY_PROPERTY => Some((super::QueryKind::Fetch, text.to_string())),
+        _ => None,
+    });
+    Subscribe { id: packet.packet_id, filters: filters.collect(), query }
 }
 
 /// Decodes a 3.1 or 3.1.1 CONNECT by hand, because ntex-mqtt does not support 3.1.

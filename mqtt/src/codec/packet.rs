@@ -38,8 +38,14 @@ pub(crate) struct Subscribe {
     /// The filters as sent; the topic crate validates them later. The options of each filter
     /// include the packet's subscription identifier.
     pub(crate) filters: Vec<(String, SubscriptionOptions)>,
-    /// Set if another cluster's retained sync asks for a digest instead of a subscription.
-    pub(crate) digest_query: Option<String>,
+    /// Set if another cluster asks about retained messages instead of subscribing.
+    pub(crate) query: Option<(QueryKind, String)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QueryKind {
+    Digest,
+    Fetch,
 }
 
 /// A password, masked in `Debug` output (A9).

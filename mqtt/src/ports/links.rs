@@ -7,10 +7,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::{Message, QoS};
-use spanmq_topic::{Subscription, TopicName};
+use spanmq_topic::{Subscription, TopicFilter};
+use tokio::sync::mpsc;
 
 use super::regions::{NoRegions, Regions};
-use super::{BoxFuture, Client, DigestQuery, Done, Outcomes, RoutesReader};
+use super::{BoxFuture, Client, DigestQuery, Done, FetchQuery, Outcomes, RoutesReader};
 
 /// A message to send over links.
 #[derive(Debug, Clone)]
@@ -22,17 +23,34 @@ pub struct LinkForward {
     pub lane: u64,
 }
 
+/// Whether the retained messages that a link receives are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Keeping {
+    Never,
+    /// As the last known value. Each new subscription fetches the current one, so nothing waits for it.
+    LastKnown,
+    Synced,
+}
+
+/// The fetch of the retained messages of one SUBSCRIBE from the remotes of links.
+pub struct Fetch {
+    /// Yields true once the replay need not wait any longer, or false after a timeout.
+    pub awaited: BoxFuture<bool>,
+    /// Closes when all values are stored. Dropping it cancels the fetch.
+    pub pending: mpsc::Receiver<()>,
+}
+
 /// The outbound link buffers. They take only messages published in this cluster (W-30), and
 /// messages received over a transit link, which is one whose messages may be forwarded again.
 pub trait LinkOut: Send + Sync + 'static {
     /// Appends a batch. `done` is called once it is buffered, without waiting for a remote.
     fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
 
-    /// Decides which links send a message on this topic. `links` initially holds the links whose
+    /// Decides which links send a message. `links` initially holds the links whose
     /// remotes have a matching route, and is changed in place.
     fn choose(
         &self,
-        _topic: &TopicName,
+        _message: &Message,
         _routes: &mut dyn RoutesReader,
         _links: &mut Vec<Arc<str>>,
     ) {
@@ -46,6 +64,15 @@ pub trait LinkOut: Send + Sync + 'static {
         _session: Option<&str>,
         _filters: &[Subscription],
     ) -> Option<BoxFuture<bool>> {
+        None
+    }
+
+    /// Starts to fetch the retained messages of new subscriptions, unless no link has any for them.
+    fn fetch(
+        &self,
+        _session: Option<&str>,
+        _filters: &mut dyn Iterator<Item = &TopicFilter>,
+    ) -> Option<Fetch> {
         None
     }
 
@@ -64,9 +91,8 @@ pub trait LinkOut: Send + Sync + 'static {
         false
     }
 
-    /// Whether retained messages received over this link are stored.
-    fn syncs_retained(&self, _link: &str) -> bool {
-        false
+    fn keeping(&self, _link: &str) -> Keeping {
+        Keeping::Never
     }
 
     /// Whether a message has looped back after leaving this cluster over a link.
@@ -225,6 +251,11 @@ pub trait LinkIn: Send + Sync + 'static {
 
     /// Computes the answer to a digest query on another thread. `None` refuses the query.
     fn digest(&self, _query: DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Like [`Self::digest`], for the retained messages themselves.
+    fn answer_fetch(&self, _query: FetchQuery) -> BoxFuture<Option<Vec<u8>>> {
         Box::pin(std::future::ready(None))
     }
 

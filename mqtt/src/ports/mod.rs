@@ -4,12 +4,12 @@
 //! [`Done`] from any thread. Nothing here depends on Raft, peer connections or link actors.
 
 mod access;
-mod digest;
 mod directory;
 mod done;
 mod fence;
 mod home;
 mod links;
+mod queries;
 mod regions;
 mod retained;
 
@@ -35,16 +35,16 @@ pub use self::access::{
     Action, Authenticate, Authenticated, Authorize, Client, Credentials, Refused, Ruling, Standing,
     UserLogin,
 };
-pub use self::digest::{DigestQuery, VisibleName};
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
 pub use self::fence::Fence;
 pub use self::home::{FormerConnections, HomeId, HomePorts};
 pub use self::links::{
-    ControlKind, ControlPublish, LinkClient, LinkForward, LinkIn, LinkMeter, LinkOffer, LinkOut,
-    LinkPacer, UserProperty, Verdict,
+    ControlKind, ControlPublish, Fetch, Keeping, LinkClient, LinkForward, LinkIn, LinkMeter,
+    LinkOffer, LinkOut, LinkPacer, UserProperty, Verdict,
 };
+pub use self::queries::{DigestQuery, FetchQuery, VisibleName};
 pub use self::regions::{Regions, WillCheck, WillFate};
 pub use self::retained::{ClockReading, Retained, RetainedPage, RetainedSource};
 pub use spanmq_queue::{

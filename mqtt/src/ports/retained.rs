@@ -14,6 +14,8 @@ pub struct Retained {
     pub message: Payload,
     /// When the retained message expires; `None` if it never does.
     pub expiry_at_ms: Option<Millis>,
+    /// See [`spanmq_state::RetainedMessage::fetched_at`].
+    pub fetched_at: Revision,
 }
 
 /// A page of retained messages, and the cursor of the next page (`None` after the last).

@@ -1,5 +1,6 @@
 //! Writes retained messages to the replicated state through Raft.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,15 +9,33 @@ use spanmq_reason_code::ReasonCode;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{Limits, Message, MessageId};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
-use spanmq_state::{Command, Opaque, Reply, Stamp, Timing};
+use spanmq_state::{Command, Millis, Opaque, Reply, Stamp, Timing};
 use spanmq_topic::excess_bytes;
 use spanmq_trace::{Cause, Kind, Step};
 
+use super::context::WorkerCx;
+use super::disk_space;
 use super::shared::Shared;
 use crate::clock::expiry_clock_ms_at;
 use crate::metrics::Metrics;
-use crate::ports::{BUSY, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
+use crate::ports::{BUSY, Keeping, NO_MAJORITY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
+
+/// The retained writes of a node that may be on their way before links wait for theirs.
+const UNAWAITED_MAX: u64 = 10_000;
+
+/// `None` if a retained message is not stored, and otherwise whether its acknowledgement waits for that.
+pub(super) fn storing(shared: &Shared, message: &Message) -> Option<bool> {
+    shared.config.rules.retainer.keeps.then_some(())?;
+    let Some(link) = message.origin.link() else { return Some(true) };
+    let is_owed = match shared.ports.link_out.keeping(link) {
+        Keeping::Synced => message.qos.is_acknowledged(),
+        // A remote does not store its `$SYS` values, so they could not be fetched again.
+        Keeping::LastKnown if !message.topic.starts_with('$') => false,
+        Keeping::LastKnown | Keeping::Never => return None,
+    };
+    Some(is_owed || shared.retained_in_flight.load(Ordering::Relaxed) >= UNAWAITED_MAX)
+}
 
 /// Whether a message would add a long topic to those that have used up their share of the
 /// memory. Retained topics never leave it, so a node that they fill would refuse all clients for good.
@@ -40,14 +59,52 @@ pub(super) fn command(
     limits: &Limits,
     rules: RetainerRules,
 ) -> Result<Command, ReasonCode> {
-    let put = |encoded, expiry_at_ms| {
-        let (topic, writer) = (message.topic.clone().into(), stamp.writer);
-        let put =
-            RetainedCommand::Put { topic, message: encoded, expiry_at_ms, stamp, writer, timing };
-        Ok(Command::Retained(put))
-    };
+    let (topic, writer) = (message.topic.clone().into(), stamp.writer);
+    let (message, expiry_at_ms) = stored_form(message, now, limits, rules)?;
+    Ok(Command::Retained(RetainedCommand::Put {
+        topic,
+        message,
+        expiry_at_ms,
+        stamp,
+        writer,
+        timing,
+    }))
+}
+
+impl WorkerCx {
+    /// Builds the command that stores a value from a remote in place of the one with the stamp `seen`.
+    /// `None` if the node has no room for it.
+    pub(crate) fn fetched_command(
+        &self,
+        message: &Message,
+        seen: Option<Stamp>,
+    ) -> Option<Command> {
+        let (shared, rules) = (&*self.shared, self.shared.config.rules.retainer);
+        let has_room =
+            || !lacks_memory(shared, message) && disk_space::may_retain(shared, None, message);
+        let stored = stored_form(message, Instant::now(), &self.limits, rules);
+        let (encoded, expiry_at_ms) = stored.ok().filter(|_| rules.keeps && has_room())?;
+        let link = message.origin.link().map(|link| &**link);
+        Some(Command::Retained(RetainedCommand::Replace {
+            topic: message.topic.clone().into(),
+            message: encoded,
+            expiry_at_ms,
+            stamp: Stamp::new(message.timestamp_ms, link, &message.from, &message.payload),
+            is_will: message.id.is_will(),
+            seen,
+        }))
+    }
+}
+
+/// The encoded message, unless it is a deletion, and when it expires.
+fn stored_form(
+    message: &Message,
+    now: Instant,
+    limits: &Limits,
+    rules: RetainerRules,
+) -> Result<(Option<Opaque>, Option<Millis>), ReasonCode> {
     if message.payload.is_empty() {
-        return put(None, None);
+        return Ok((None, None));
     }
     if message.payload.len() > limits.retained_message_bytes_max as usize {
         return Err(NOT_RETAINED);
@@ -61,7 +118,7 @@ pub(super) fn command(
     });
     // Copy the encoded message into an allocation of its exact size, because the replicated state
     // keeps that allocation for as long as the message is retained.
-    put(Some(Opaque::new(Bytes::copy_from_slice(&bytes))), expiry_at_ms)
+    Ok((Some(Opaque::new(Bytes::copy_from_slice(&bytes))), expiry_at_ms))
 }
 
 /// The step for a trace, from Raft's reply to the write of a retained message.

@@ -17,7 +17,7 @@ use super::shared::Shared;
 use super::slot::Slot;
 use crate::clock::expiry_clock_ms_at;
 use crate::codec::Encoder;
-use crate::ports::{UserProperty, WillFate};
+use crate::ports::{Keeping, UserProperty, WillFate};
 
 /// How far the clock of another region may be behind, if a client connects there just after its will.
 const REGION_SKEW_MS: Millis = 2_000;
@@ -175,7 +175,7 @@ impl WorkerCx {
             None => (ms, message.id),
             Some(link) => {
                 let has_waited = self.dating.of_input(self.now).is_backdated;
-                let is_stored = || self.shared.ports.link_out.syncs_retained(link);
+                let is_stored = || self.shared.ports.link_out.keeping(link) == Keeping::Synced;
                 (has_waited && is_stored())
                     .then_some((message.timestamp_ms, message.id.backdated()))?
             }

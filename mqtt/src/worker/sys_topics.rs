@@ -113,7 +113,12 @@ impl SysTopics {
         let retained = all.filter(|it| matches(&it.topic, filter)).filter_map(|message| {
             let (topic, mut bytes) = (message.topic.clone().into(), Vec::new());
             encode_message(message, now, &mut bytes).ok()?;
-            Some(Retained { topic, message: Bytes::from(bytes).into(), expiry_at_ms: None })
+            Some(Retained {
+                topic,
+                message: Bytes::from(bytes).into(),
+                expiry_at_ms: None,
+                fetched_at: 0,
+            })
         });
         retained.collect()
     }

@@ -84,8 +84,14 @@ fn session_gets_no_correction_for_a_value_that_it_got_on_another_worker() {
         // Its SUBACK shows that the routes of the last move are visible.
         nomad.try_subscribe(&format!("other/{n}"), 0).unwrap();
         let (topic, at_ms, revision) = ("t".into(), 0, 0);
-        let write =
-            StoredWrite { topic, at_ms, revision, is_contested: true, needs_comparison: false };
+        let write = StoredWrite {
+            topic,
+            at_ms,
+            revision,
+            is_contested: true,
+            needs_comparison: false,
+            is_fetched: false,
+        };
         block_on(broker.handle.retained_stored([write].into()));
         // A worker sends its pending corrections when a session leaves it.
         for _ in 0..3 {

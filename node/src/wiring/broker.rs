@@ -258,6 +258,7 @@ impl RetainedSource for RaftPort {
         let retained = page.into_iter().map(|(topic, message)| Retained {
             topic: topic.into(),
             expiry_at_ms: message.ends_ms(spanmq_clock::shift_ms),
+            fetched_at: message.fetched_at(),
             message: message.message,
         });
         Some((retained.collect(), next))

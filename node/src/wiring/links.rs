@@ -30,6 +30,7 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::mqtt::NODE_PROPERTY;
 use spanmq_link_protocol::retained::digest::DIGEST_OFFER;
+use spanmq_link_protocol::retained::fetch::FETCH_OFFER;
 use spanmq_link_protocol::retained::{READER_SUFFIX, initial};
 use spanmq_link_protocol::skew::TIME_PROPERTY;
 use spanmq_link_protocol::topics::site_of;
@@ -38,17 +39,17 @@ use spanmq_linking::ports::{
     self, BoxFuture, InterestEvent, InterestStream, Learnt, LocalInterest, LocalPublish, NoQuorum,
     OnOutcomes,
 };
-use spanmq_linking::{ControlPublish, ControlReply, InboundClient, Linking, Outbound};
+use spanmq_linking::{ControlPublish, ControlReply, Fetching, InboundClient, Linking, Outbound};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{
-    self as mqtt, ControlKind, Done, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut, Outcome,
-    Outcomes,
+    self as mqtt, ControlKind, Done, Keeping, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut,
+    Outcome, Outcomes,
 };
 use spanmq_raft::RaftNode;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::Message;
-use spanmq_state::{Command, Reply};
-use spanmq_topic::{Subscription, TopicName};
+use spanmq_state::{Command, Reply, Stamp};
+use spanmq_topic::{Subscription, TopicFilter};
 
 use cluster_port::ClusterPort;
 use durable::DurableHub;
@@ -223,11 +224,11 @@ impl LinkOut for LinkPort {
 
     fn choose(
         &self,
-        topic: &TopicName,
+        message: &Message,
         routes: &mut dyn mqtt::RoutesReader,
         links: &mut Vec<Arc<str>>,
     ) {
-        self.policy.choose(topic, routes, links);
+        self.policy.choose(message, routes, links);
     }
 
     fn announced(
@@ -236,6 +237,15 @@ impl LinkOut for LinkPort {
         filters: &[Subscription],
     ) -> Option<BoxFuture<bool>> {
         self.linking.get()?.announced(session, filters)
+    }
+
+    fn fetch(
+        &self,
+        session: Option<&str>,
+        filters: &mut dyn Iterator<Item = &TopicFilter>,
+    ) -> Option<mqtt::Fetch> {
+        let Fetching { awaited, pending } = self.linking.get()?.fetch(session, filters)?;
+        Some(mqtt::Fetch { awaited, pending })
     }
 
     fn of_event(&self, topic: &str) -> Vec<Arc<str>> {
@@ -250,8 +260,12 @@ impl LinkOut for LinkPort {
         self.policy.crossings.load().is_transit(link)
     }
 
-    fn syncs_retained(&self, link: &str) -> bool {
-        self.policy.crossings.load().syncs_retained(link)
+    fn keeping(&self, link: &str) -> Keeping {
+        match self.policy.crossings.load().syncs_retained(link) {
+            true => Keeping::Synced,
+            false if self.linking.get().is_some_and(|it| it.follows(link)) => Keeping::LastKnown,
+            false => Keeping::Never,
+        }
     }
 
     fn has_returned(&self, message: &Message) -> bool {
@@ -309,6 +323,7 @@ impl LinkIn for LinkPort {
         let forms = forms.chain(is_site.then_some(&initial::OFFER));
         let forms = forms.chain(client_id.ends_with(READER_SUFFIX).then_some(&DIGEST_OFFER));
         let forms = forms.chain((is_site || is_forwarder(client_id)).then_some(&CONTROL_OFFER));
+        let forms = forms.chain((!is_forwarder(client_id)).then_some(&FETCH_OFFER));
         let forms = forms.chain(is_region(client_id).then_some(&spanmq_region::OFFER));
         let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let time = (TIME_PROPERTY, spanmq_clock::timestamp_ms().to_string());
@@ -330,6 +345,10 @@ impl LinkIn for LinkPort {
 
     fn digest(&self, query: mqtt::DigestQuery) -> BoxFuture<Option<Vec<u8>>> {
         self.retained_sync.digest(query)
+    }
+
+    fn answer_fetch(&self, query: mqtt::FetchQuery) -> BoxFuture<Option<Vec<u8>>> {
+        Box::pin(retained_sync::answer_fetch(self.linking.clone(), query))
     }
 
     fn wants_initial(&self, message: &Message) -> bool {
@@ -412,6 +431,20 @@ impl LocalPublish for LinkingPorts {
             done(is_message.into_iter().map(each).collect());
         });
         self.broker.publish_in(lane, messages.into_iter().flatten().collect(), done);
+    }
+
+    fn keep(
+        &self,
+        link: Arc<str>,
+        values: Vec<(MessageRecord, Option<Stamp>)>,
+    ) -> BoxFuture<Result<usize, NoQuorum>> {
+        let (broker, now) =
+            (self.broker.clone(), (spanmq_clock::expiry_clock_ms(), Instant::now()));
+        let convert = |(record, seen)| {
+            Some((records::to_message(link.clone(), record, now, broker.charset())?, seen))
+        };
+        let messages = values.into_iter().filter_map(convert).collect();
+        Box::pin(async move { broker.keep_fetched(messages).await.map_err(|_| NoQuorum) })
     }
 
     fn is_behind(&self, source: Arc<str>) -> BoxFuture<bool> {

@@ -1,5 +1,5 @@
 //! Reports stored retained writes. The broker learns of those that a subscriber may lack, because they
-//! came out of order or were routed before a recent subscription. Links learn of those that may be outdated.
+//! came out of order, were routed before a recent subscription, or were fetched. Links learn of those that may be outdated.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ impl LastSubscribe {
     }
 
     fn may_have_missed(&self, write: &StoredWrite) -> bool {
-        write.at_ms <= self.0.load(Ordering::SeqCst) + CONCURRENT_MS
+        write.is_fetched || write.at_ms <= self.0.load(Ordering::SeqCst) + CONCURRENT_MS
     }
 }
 

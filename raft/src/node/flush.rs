@@ -14,8 +14,8 @@ use crate::{codec, kinds};
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl RaftNode {
-    /// Waits until the commands that [`RaftNode::propose_deferred`] holds back are applied or refused.
-    /// A member of a cluster waits for a second at most.
+    /// Waits until the commands that [`RaftNode::propose_deferred`] holds back, and this node's retained
+    /// writes, are applied or refused. A member of a cluster waits for a second at most.
     pub async fn flush_deferred(&self) {
         if self.0.proposer.has_deferred() {
             let proposer = self.0.proposer.clone();

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use spanmq_state::command::RetainedCommand;
 use spanmq_state::{Command, Reply, Stamp, Timing};
 
-/// Marks the retained writes among `commands` as gathered. Changes nothing and returns false if one of
+/// Marks the prompt writes among `commands` as gathered. Changes nothing and returns false if one of
 /// them must not wait.
 ///
 /// A write may wait only on a topic that is new, or that its own client wrote last. Where writers take
@@ -17,7 +17,8 @@ pub(super) fn mark(commands: &mut [Command], stored: impl Fn(&str) -> Option<Sta
             // The epoch orders the write against those of its client's next connection.
             let is_fenced = writer.epoch > 0 && !writer.is_will;
             let is_own = stored(topic).is_none_or(|it| it.is_same_client(stamp));
-            *timing == Timing::Prompt && is_fenced && is_own
+            // A write from another cluster yields to any later date, wherever it stands in the log.
+            is_own && (*timing == Timing::Remote || *timing == Timing::Prompt && is_fenced)
         }
         Command::Retained(_) => false,
         _ => true,
@@ -26,7 +27,9 @@ pub(super) fn mark(commands: &mut [Command], stored: impl Fn(&str) -> Option<Sta
         return false;
     }
     for command in commands {
-        if let Command::Retained(RetainedCommand::Put { timing, .. }) = command {
+        if let Command::Retained(RetainedCommand::Put { timing: timing @ Timing::Prompt, .. }) =
+            command
+        {
             *timing = Timing::Gathered;
         }
     }
@@ -124,13 +127,21 @@ mod tests {
     }
 
     #[test]
+    fn writes_from_another_cluster_wait_and_keep_their_timing() {
+        let original = ["new", "own"].map(|topic| put(topic, "x", ("sensor", 0), Remote));
+        let mut commands = original.clone();
+        assert!(mark(&mut commands, stored));
+        assert_eq!(commands, original);
+    }
+
+    #[test]
     fn one_write_that_must_not_wait_leaves_its_whole_proposal_prompt() {
         let urgent = [
             put("shared", "x", ("sensor", 1), Prompt),
             put("linked", "x", ("sensor", 1), Prompt),
             put("own", "x", ("sensor", 0), Prompt),
             put("own", "x", ("sensor", 1), Backdated),
-            put("own", "x", ("sensor", 1), Remote),
+            put("shared", "x", ("sensor", 1), Remote),
             Command::Retained(RetainedCommand::Clear { topic: "own".into() }),
         ];
         for command in urgent {

@@ -77,13 +77,17 @@ impl Proposal {
     }
 }
 
+fn is_retained(command: &Command) -> bool {
+    matches!(command, Command::Retained(_))
+}
+
 /// The handle through which callers submit proposals to a [`Pipeline`].
 pub(crate) struct Proposer {
     options: Arc<RaftOptions>,
     identity: Arc<Identity>,
     consensus: Arc<Consensus>,
     proposals: mpsc::Sender<Proposal>,
-    /// Its clones count the deferred proposals that have no result yet.
+    /// Its clones count the deferred proposals and retained writes that have no result yet.
     deferred: Arc<()>,
 }
 
@@ -109,7 +113,6 @@ impl Proposer {
     /// How long commands that nobody waits for may be deferred. In a cluster, later retained writes
     /// through other members can overtake them, so they are marked as gathered, or do not wait.
     fn deferral(&self, commands: &mut [Command]) -> Option<Duration> {
-        let is_retained = |it: &Command| matches!(it, Command::Retained(_));
         if self.consensus.is_alone() || !commands.iter().any(is_retained) {
             return Some(self.options.batch.defer);
         }
@@ -133,6 +136,8 @@ impl Proposer {
             "decide in raft/state/src/backup.rs whether a backup holds this kind of data"
         );
         let (reply, answer) = oneshot::channel();
+        // A flush waits for retained writes too, so that its caller reads all that were routed before it.
+        let _flushed = commands.iter().any(is_retained).then(|| self.deferred.clone());
         let deferral = if may_defer { self.deferral(&mut commands) } else { None };
         let deferred = deferral.map(|it| (it, self.deferred.clone()));
         let proposal = Proposal { commands, reply, deferred };

@@ -98,6 +98,15 @@ pub struct StoredWrite {
     /// Whether the write took effect although a linked cluster may have a newer value: it is backdated,
     /// or a link has delivered it after a later write of its client.
     pub needs_comparison: bool,
+    /// Whether it was [fetched](crate::Stamp::is_fetched) from a remote.
+    pub is_fetched: bool,
+}
+
+/// Which of the messages that match a filter a remote wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    Retained,
+    All,
 }
 
 /// One update of the routing view, produced by `State::apply`.
@@ -109,13 +118,13 @@ pub enum ViewOp {
         /// The filter's complete new entry; `None` if no subscriber is left.
         entry: Option<Arc<RouteEntry>>,
     },
-    /// A remote cluster added or removed its interest in a filter.
+    /// A remote cluster added, changed or removed its interest in a filter.
     Learnt {
         filter: Arc<str>,
         /// The number that identifies the remote's link in the view.
         slot: u16,
-        /// True if the remote wants the filter, false if it no longer does.
-        present: bool,
+        /// `None` if the remote no longer wants the filter.
+        wanted: Option<Wanted>,
     },
     /// Assigns a link its number in the view, and sets whether messages are routed to it.
     Link {

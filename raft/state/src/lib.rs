@@ -55,7 +55,7 @@ pub mod view;
 pub use access::{Access, AccessRecord, RECORDS_MAX};
 pub use alarms::kind::AlarmKind;
 pub use alarms::{Alarm, Alarms};
-pub use changes::{Changes, Event, StoredWrite, ViewOp};
+pub use changes::{Changes, Event, StoredWrite, ViewOp, Wanted};
 pub use cluster::home::{Home, Replica};
 pub use cluster::{Cluster, Identity, Setting};
 pub use codec::{CodecError, ENCODED_MAX};

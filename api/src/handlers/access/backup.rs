@@ -91,7 +91,7 @@ pub(crate) struct Restore {
     /// Join tokens are merged: a token stays valid only if neither side has revoked it.
     #[serde(default)]
     records: Vec<BackupRecord>,
-    /// At most 500 retained messages. They replace existing messages with the same topic.
+    /// At most 500 retained messages. A topic keeps a value or deletion that is later.
     #[serde(default)]
     retained: Vec<BackupMessage>,
     /// At most 500 sessions. They are added as offline sessions, for client IDs that have none. Send them
@@ -102,12 +102,15 @@ pub(crate) struct Restore {
     /// Also restore the records and sessions that undo a revocation.
     #[serde(default)]
     undo_revocations: bool,
-    /// Change nothing, and only list the revocations and count the sessions.
+    /// Also restore the retained messages whose topics have a later write. They count as new writes.
+    #[serde(default)]
+    overwrite_retained: bool,
+    /// Change nothing, and only list the revocations and count the sessions and later retained writes.
     #[serde(default)]
     dry_run: bool,
 }
 
-/// The response to a restore that has sessions or meets revocations, or to a dry run.
+/// The response to a restore that has sessions or meets revocations or later retained writes, or to a dry run.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Restored {
     /// They stay in force, unless the request has `undo_revocations`.
@@ -115,6 +118,9 @@ pub(crate) struct Restored {
     /// Present if the request has sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     sessions: Option<RestoredSessions>,
+    /// The number of retained messages that are left out because their topics have a later write, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newer_retained: Option<usize>,
 }
 
 /// A record of the backup that gives back what the cluster has revoked.
@@ -171,7 +177,7 @@ pub(super) fn endpoints(table: &mut Table) {
         op(
             "backup",
             "Restores users, API keys, access rules, sessions and retained messages, but keeps the \
-             cluster's revocations. Answers 200 if it meets any, for sessions, and for a dry run. \
+             cluster's revocations and later retained writes. Answers 200 if it meets any, for sessions, and for a dry run. \
              Needs a login, not an API key.",
         )
         .body::<Restore>()
@@ -260,20 +266,31 @@ fn read_all(mut files: Vec<LinkCertificate>, own: &[PathBuf]) -> Vec<LinkCertifi
     files
 }
 
-async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<HttpResponse> {
-    let Restore { version, records, retained, sessions, undo_revocations, dry_run } = body.0;
-    if version != VERSION {
-        let message = format!("version: {version} is not supported; this node reads {VERSION}");
-        return Err(ApiError::bad_request(message));
-    }
-    for (field, count) in
-        [("records", records.len()), ("retained", retained.len()), ("sessions", sessions.len())]
-    {
-        if count > RECORDS_MAX {
-            let message = format!("{field}: {count} are too many; send {RECORDS_MAX} at a time");
+impl Restore {
+    fn check(&self) -> ApiResult<()> {
+        let Self { version, records, retained, sessions, .. } = self;
+        if *version != VERSION {
+            let message = format!("version: {version} is not supported; this node reads {VERSION}");
             return Err(ApiError::bad_request(message));
         }
+        for (field, count) in
+            [("records", records.len()), ("retained", retained.len()), ("sessions", sessions.len())]
+        {
+            if count > RECORDS_MAX {
+                let message =
+                    format!("{field}: {count} are too many; send {RECORDS_MAX} at a time");
+                return Err(ApiError::bad_request(message));
+            }
+        }
+        Ok(())
     }
+}
+
+async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<HttpResponse> {
+    body.0.check()?;
+    let Restore {
+        records, retained, sessions, undo_revocations, overwrite_retained, dry_run, ..
+    } = body.0;
     let has_records = !records.is_empty();
     // A stale state could lack a revocation, which the restore would then undo.
     shared.node.barrier().await?;
@@ -281,13 +298,17 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
     let planning = move || {
         let sessions = Some(sessions).filter(|it| !it.is_empty());
         let sessions = sessions.map(|it| SessionPlan::new(&state, it, undo_revocations));
-        Ok((plan(&state, records, undo_revocations)?, sessions.transpose()?))
+        let messages = backup_messages::plan(state.retained(), retained, overwrite_retained)?;
+        Ok((plan(&state, records, undo_revocations)?, sessions.transpose()?, messages))
     };
-    let (Plan { mut commands, revocations, web_users }, sessions) = blocking(planning).await?;
-    commands.extend(backup_messages::commands(retained)?);
+    let (Plan { mut commands, revocations, web_users }, sessions, messages) =
+        blocking(planning).await?;
+    commands.extend(messages.commands);
+    let if_any = |count| Some(count).filter(|it| *it > 0);
     if dry_run {
         let sessions = sessions.map(SessionPlan::preview);
-        return Ok(HttpResponse::Ok().json(Restored { revocations, sessions }));
+        let newer_retained = if_any(messages.newer);
+        return Ok(HttpResponse::Ok().json(Restored { revocations, sessions, newer_retained }));
     }
     let sessions = match sessions {
         Some(sessions) => Some(sessions.perform(&*shared.node).await?),
@@ -306,10 +327,10 @@ async fn import(shared: web::Data<Shared>, body: Body<Restore>) -> ApiResult<Htt
         let message = "A record was changed during the restore, and was skipped; restore again";
         return Err(ApiError::new(409, "CONFLICT", message));
     }
-    backup_messages::all_kept(&applied.replies)?;
-    Ok(match revocations.is_empty() && sessions.is_none() {
+    let newer_retained = if_any(messages.newer + backup_messages::all_kept(&applied.replies)?);
+    Ok(match revocations.is_empty() && sessions.is_none() && newer_retained.is_none() {
         true => HttpResponse::NoContent().finish(),
-        false => HttpResponse::Ok().json(Restored { revocations, sessions }),
+        false => HttpResponse::Ok().json(Restored { revocations, sessions, newer_retained }),
     })
 }
 

@@ -1,13 +1,15 @@
 //! Backup and restore of retained messages. They are exported in pages, because they may total a
 //! gigabyte.
 
+use std::time::Duration;
+
 use actix_web::{HttpResponse, web};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use spanmq_session::codec::decode_message;
 use spanmq_state::command::{RetainedCommand, RetainedReply};
-use spanmq_state::{Command, Opaque, Reply, Retained, RetainedMessage};
+use spanmq_state::{Command, Opaque, Reply, Retained, RetainedMessage, Stamp};
 use spanmq_topic::TopicName;
 use utoipa::ToSchema;
 
@@ -32,6 +34,9 @@ pub(crate) struct BackupMessage {
     /// Expiry time in milliseconds since 1970. Absent if the message never expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expiry_at_ms: Option<u64>,
+    /// When it was written, in milliseconds since 1970. If absent, the time in the message counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    written_ms: Option<u64>,
     /// The stored message with all its properties, in Base64. It never appears in the audit log.
     secret_message: String,
 }
@@ -66,6 +71,7 @@ pub(super) async fn export(
     let row = |(topic, kept): &(TopicName, RetainedMessage)| BackupMessage {
         topic: topic.as_str().to_owned(),
         expiry_at_ms: kept.ends_ms(spanmq_clock::shift_ms),
+        written_ms: Some(date_ms(kept.stamp)).filter(|it| *it > 0),
         secret_message: STANDARD.encode(kept.message.read()),
     };
     let retained = read_payloads(move || found.iter().map(row).collect()).await?;
@@ -86,41 +92,77 @@ fn page(retained: &Retained, cursor: usize) -> (Vec<(TopicName, RetainedMessage)
     (found, next)
 }
 
-/// The commands that restore `messages`.
+fn date_ms(stamp: Stamp) -> u64 {
+    stamp.shared_date_ms(spanmq_clock::corrected_ms(stamp.at_ms), None)
+}
+
+/// What a restore does with its retained messages.
+#[derive(Default)]
+pub(super) struct MessagePlan {
+    pub(super) commands: Vec<Command>,
+    /// The number of topics that keep a later value or deletion.
+    pub(super) newer: usize,
+}
+
+/// Plans the restore of `messages` with their dates. With `overwrite`, each that differs from its topic's
+/// last write becomes a new one.
 ///
 /// # Errors
 /// 400 if this version cannot decode a message, or if its topic does not match.
-pub(super) fn commands(messages: Vec<BackupMessage>) -> ApiResult<Vec<Command>> {
-    let command = |(index, message): (usize, BackupMessage)| {
+pub(super) fn plan(
+    stored: &Retained,
+    messages: Vec<BackupMessage>,
+    overwrite: bool,
+) -> ApiResult<MessagePlan> {
+    let (mut plan, now_ms) = (MessagePlan::default(), spanmq_clock::expiry_clock_ms());
+    let decode =
+        |bytes: &[u8]| decode_message(bytes, spanmq_clock::Instant::now(), Duration::ZERO).ok();
+    for (index, saved) in messages.into_iter().enumerate() {
         let refuse = || ApiError::bad_request(format!("retained[{index}]: not a valid message"));
-        let bytes = STANDARD.decode(&message.secret_message).map_err(|_| refuse())?;
-        let (now, fresh) = (spanmq_clock::Instant::now(), std::time::Duration::ZERO);
-        let read = decode_message(&bytes, now, fresh).map_err(|_| refuse())?;
-        if read.topic.as_str() != message.topic {
-            return Err(refuse());
+        let bytes = STANDARD.decode(&saved.secret_message).map_err(|_| refuse())?;
+        let message =
+            decode(&bytes).filter(|it| it.topic.as_str() == saved.topic).ok_or_else(refuse)?;
+        let (seen, mut link) = (stored.stamp(&saved.topic), message.origin.link());
+        // A date in the future would hold off the topic's next writes.
+        let mut at_ms = saved.written_ms.unwrap_or(message.timestamp_ms).min(now_ms);
+        if let Some(later) = seen.filter(|it| date_ms(*it) >= at_ms) {
+            let present = stored.get(&saved.topic).and_then(|it| decode(&it.message.read()));
+            if present.is_some_and(|it| it.payload == message.payload) {
+                continue;
+            } else if !overwrite {
+                plan.newer += 1;
+                continue;
+            }
+            (at_ms, link) =
+                (now_ms.max(if later.came_over(None) { later.at_ms + 1 } else { 0 }), None);
         }
-        Ok(Command::Retained(RetainedCommand::Set {
-            topic: message.topic.into(),
-            message: Opaque::new(bytes),
-            expiry_at_ms: message.expiry_at_ms,
-        }))
-    };
-    messages.into_iter().enumerate().map(command).collect()
+        plan.commands.push(Command::Retained(RetainedCommand::Replace {
+            topic: saved.topic.into(),
+            expiry_at_ms: saved.expiry_at_ms,
+            stamp: Stamp::new(at_ms, link.map(|it| &**it), &message.from, &message.payload),
+            message: Some(Opaque::new(bytes)),
+            is_will: message.id.is_will(),
+            seen,
+        }));
+    }
+    Ok(plan)
 }
 
-/// Checks that the replicated state stored every restored retained message.
+/// Checks that the replicated state had room for every restored retained message. Returns the number of
+/// topics that were written meanwhile.
 ///
 /// # Errors
 /// 409 if the cluster's limits on retained messages rejected some of the messages.
-pub(super) fn all_kept(replies: &[Reply]) -> ApiResult<()> {
+pub(super) fn all_kept(replies: &[Reply]) -> ApiResult<usize> {
+    let is_newer = |it: &&Reply| matches!(it, Reply::Retained(RetainedReply::Superseded));
     let left_out = replies
         .iter()
         .filter(|reply| {
-            matches!(reply, Reply::Retained(reply) if !matches!(reply, RetainedReply::Done { .. }))
+            matches!(reply, Reply::Retained(reply) if !matches!(reply, RetainedReply::Done { .. } | RetainedReply::Superseded))
         })
         .count();
     if left_out == 0 {
-        return Ok(());
+        return Ok(replies.iter().filter(is_newer).count());
     }
     let message = format!(
         "{left_out} retained messages were skipped: the store is full. Raise \

@@ -12,7 +12,7 @@ use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::status::{Dialect, NodeLinkState, PoolState, roll_up};
 use spanmq_link_protocol::topics::{CLIENT_EVENTS, Direction, may_cross};
 use spanmq_sites::{Site, login_name};
-use spanmq_state::{Link, State};
+use spanmq_state::{Link, State, Wanted};
 use spanmq_topic::{Subscription, TopicFilter, matches};
 
 use super::read;
@@ -89,16 +89,16 @@ fn one(
     is_down: bool,
 ) -> LinkExplanation {
     let peer = state.remotes().peer(&link.name);
-    let learnt = peer.into_iter().flat_map(|peer| peer.filters());
     let there = config.prefixes.outward(topic, None);
+    let learnt = peer.into_iter().flat_map(|peer| peer.wanted());
+    let learnt = learnt.filter(|(filter, _)| there.as_ref().is_some_and(|it| matches(it, filter)));
+    let (learnt, wanted): (Vec<_>, Vec<_>) = learnt.unzip();
+    let is_narrow = !wanted.is_empty() && !wanted.contains(&Wanted::All);
     let rest = topic.strip_prefix(&config.prefixes.local).filter(|_| there.is_some());
     let covers = |filter: &&TopicFilter| rest.is_some_and(|rest| filter.matches(rest));
-    let matching = match (config.send(), &there) {
-        (Some(send), _) => sorted(send.iter().filter(covers).map(ToString::to_string)),
-        (None, Some(there)) => {
-            sorted(learnt.filter(|f| matches(there, f)).map(ToString::to_string))
-        }
-        (None, None) => Vec::new(),
+    let matching = match config.send() {
+        Some(send) => sorted(send.iter().filter(covers).map(ToString::to_string)),
+        None => sorted(learnt.into_iter().map(ToString::to_string)),
     };
     let wanted = config.topics.iter().filter(covers);
     let has_send = config.send().is_some();
@@ -119,6 +119,7 @@ fn one(
         }
         () if !may_send || has_send && matching.is_empty() => "no filter of send matches",
         () if is_unwanted => "the hub has no subscriber, so it is sent only if it is retained",
+        () if is_narrow => "the remote has no subscriber, so it is sent only if it is retained",
         () if has_send && link.paused => "it matches send; the link is paused, so it is kept",
         () if has_send && is_down => "it matches send; the link is down, so it is kept",
         () if has_send => "it matches send",
@@ -133,7 +134,7 @@ fn one(
     let renamed = renamed.map(|there| format!("; at the remote it is {there}"));
     LinkExplanation {
         name: link.name.to_string(),
-        forwarded: link.enable && may_send && !matching.is_empty() && !is_unwanted,
+        forwarded: link.enable && may_send && !matching.is_empty() && !is_unwanted && !is_narrow,
         class: class(config, topic),
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
@@ -146,7 +147,7 @@ fn one(
 
 fn incoming(config: &LinkConfig, topic: &str, has_subscriber: bool) -> Option<Incoming> {
     let is_listed = receives(config, topic);
-    let is_wanted = has_subscriber || config.syncs_retained;
+    let is_wanted = has_subscriber || config.subscribes_to_all();
     let because = match () {
         () if config.sink.is_some() => return None,
         () if !config.enable => "the link is disabled here",
@@ -159,6 +160,9 @@ fn incoming(config: &LinkConfig, topic: &str, has_subscriber: bool) -> Option<In
         () if !is_listed => "the link's topics exclude it",
         () if has_subscriber => "it has a subscriber here, and matches the link's topics",
         () if is_wanted => "it matches the link's topics, and retained sync asks for all of them",
+        () if config.syncs_retained() => {
+            "no client here subscribes to it, so it comes only if it is retained"
+        }
         () => "it matches the link's topics, but no client here subscribes to it",
     };
     Some(Incoming { received: config.enable && is_listed && is_wanted, because: because.into() })

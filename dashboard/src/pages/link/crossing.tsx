@@ -33,7 +33,7 @@ export function CrossingFields(props: PartProps) {
     <>
       {text("local_prefix", "form.local_prefix", "form.local_prefix.hint", form.localPrefix, (localPrefix) => set({ localPrefix }))}
       {text("remote_prefix", "form.remote_prefix", "form.remote_prefix.hint", form.remotePrefix, (remotePrefix) => set({ remotePrefix }))}
-      {flag("retained", "form.retained", "form.retained.hint", form.syncRetained, (syncRetained) => set({ syncRetained }))}
+      {choose("retained", "form.retained_mode", "form.retained.hint", form.retained, optionsOf("choice.retained", ["follow", "sync", "off"]), (retained) => set({ retained }))}
       {flag("transit", "form.transit", "form.transit.hint", form.transit, (transit) => set({ transit }))}
       {flag("allow_trace", "form.allow_trace", "form.allow_trace.hint", form.allowTrace, (allowTrace) => set({ allowTrace }))}
       {choose("compression", "form.compression", "form.compression.hint", form.compression, optionsOf("choice.compression", ["auto", "always", "off"]), (compression) => set({ compression }))}
@@ -71,7 +71,7 @@ export function CrossingFacts({ link }: { link: Link }) {
     ["ceiling.receives", link.mqtt?.ceiling?.to_site.join(" ")],
     ["form.local_prefix", link.local_prefix],
     ["form.remote_prefix", link.remote_prefix],
-    ["form.retained", link.retained === "sync" && t("choice.true")],
+    ["form.retained_mode", link.retained && link.retained !== "follow" && word("choice.retained", link.retained)],
     ["sync.title", link.retained_sync && t("sync.progress", { ...link.retained_sync, state: word("choice.sync", link.retained_sync.state) })],
     ["form.transit", link.transit && t("choice.true")],
     ["form.allow_trace", link.allow_trace && t("choice.true")],

@@ -39,7 +39,7 @@ fn connects_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
 fn subscribes_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
     old.topics != new.topics
         || old.prefixes != new.prefixes
-        || old.syncs_retained != new.syncs_retained
+        || old.retained != new.retained
         || old.transit != new.transit
         || old.region != new.region
 }

@@ -66,3 +66,24 @@ pub fn merge(target: &mut Value, change: &Value) {
         }
     }
 }
+
+/// `resource_opts.request_ttl` is an alias of `buffer.max_age`, and `max_buffer_bytes` of
+/// `disk_max_bytes`. If a client reads a link, changes one alias and writes both back, the changed
+/// one wins.
+pub(super) fn prefer_changed_limits(fields: &mut Map<String, Value>, old: &Value) {
+    let pairs = [
+        (["request_ttl", "request_timeout"], "max_age"),
+        (["max_buffer_bytes", "max_queue_bytes"], "disk_max_bytes"),
+    ];
+    for (names, ours) in pairs {
+        let given = names.iter().find_map(|name| fields.get("resource_opts")?.get(*name)).cloned();
+        let changed = given.is_some_and(|given| {
+            Some(&given) != old["resource_opts"].get(names.first().copied().unwrap_or_default())
+        });
+        if let (true, Some(Value::Object(buffer))) = (changed, fields.get_mut("buffer"))
+            && buffer.get(ours) == old["buffer"].get(ours)
+        {
+            buffer.remove(ours);
+        }
+    }
+}

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use spanmq_topic::TopicFilter;
 
 use super::{
-    BufferConfig, Cap, Compression, MqttOptions, Prefixes, Region, ResourceOpts, Secret, Servers,
-    Sink, Span, SslConfig, TcpOpts, TopicList, TrafficClass,
+    BufferConfig, Cap, Compression, MqttOptions, Prefixes, Region, ResourceOpts, RetainedMode,
+    Secret, Servers, Sink, Span, SslConfig, TcpOpts, TopicList, TrafficClass,
 };
 use crate::binding::InboundRule;
 use crate::topics::{Direction, may_cross};
@@ -46,9 +46,7 @@ pub struct LinkConfig {
     /// Set for `protocol = http` or `kafka`.
     pub sink: Option<Arc<Sink>>,
     pub prefixes: Prefixes,
-    /// Whether retained messages are synchronised with the remote (`retained = sync`). Default:
-    /// off.
-    pub syncs_retained: bool,
+    pub retained: RetainedMode,
     /// Whether messages received over this link may be forwarded over other links. Default: false.
     pub transit: bool,
     /// Whether the remote's administrators may continue a trace in this cluster. Default: false.
@@ -81,11 +79,21 @@ impl LinkConfig {
         self.mqtt.is_none() && self.sink.is_none()
     }
 
+    pub fn syncs_retained(&self) -> bool {
+        self.retained == RetainedMode::Sync
+    }
+
+    /// Whether the link asks for all messages of its `topics`, and not only for what has subscribers. A
+    /// subscription, unlike a route, cannot be limited to retained messages.
+    pub fn subscribes_to_all(&self) -> bool {
+        self.syncs_retained() && self.mqtt.is_some()
+    }
+
     /// Whether the link has `send`, a prefix, retained sync or transit, which the publish path applies.
     pub(crate) fn affects_publishing(&self) -> bool {
         self.send_filters().is_some()
             || !self.prefixes.is_empty()
-            || self.syncs_retained
+            || self.syncs_retained()
             || self.transit
     }
 

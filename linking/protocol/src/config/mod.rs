@@ -28,6 +28,7 @@ mod redact;
 mod region;
 mod region_rules;
 mod render;
+mod retained;
 mod secret;
 mod server;
 mod sink;
@@ -64,6 +65,7 @@ pub use prefixes::Prefixes;
 pub use redact::redact;
 pub use region::Region;
 pub use render::Reveal;
+pub use retained::RetainedMode;
 pub use secret::{REDACTED, Secret};
 pub use server::{Scheme, ServerAddress, Servers};
 pub use sink::{

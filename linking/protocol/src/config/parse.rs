@@ -1,16 +1,18 @@
 //! Parses a JSON object into a [`LinkConfig`] and collects all violations (docs/linking.md).
 
+use super::edit::prefer_changed_limits;
 use super::fields::Fields;
 use super::protocol::Protocol;
 use super::ssl::read_ssl;
 use super::stored_secrets::with_secrets;
 use super::{
     BufferConfig, Cap, Classes, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET,
-    Prefixes, Region, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, Servers, Sink, Span,
-    TcpOpts, TopicList, ValidationError, crossing_rules, region_rules, sink_rules, tls_rules,
+    Prefixes, Region, ReplayRate, ResourceOpts, RetainedMode, Reveal, Scheme, Secret, Servers,
+    Sink, Span, TcpOpts, TopicList, ValidationError, crossing_rules, region_rules, sink_rules,
+    tls_rules,
 };
 use crate::binding::InboundRule;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 /// Read-only fields of API responses. They are ignored if a client sends them back.
 const READ_ONLY: [&str; 16] = [
@@ -146,27 +148,6 @@ pub fn parse_stored(
     parse(link, None, context, Strictness::Stored)
 }
 
-/// `resource_opts.request_ttl` is an alias of `buffer.max_age`, and `max_buffer_bytes` of
-/// `disk_max_bytes`. If a client reads a link, changes one alias and writes both back, the changed
-/// one wins.
-fn prefer_changed_limits(fields: &mut Map<String, Value>, old: &Value) {
-    let pairs = [
-        (["request_ttl", "request_timeout"], "max_age"),
-        (["max_buffer_bytes", "max_queue_bytes"], "disk_max_bytes"),
-    ];
-    for (names, ours) in pairs {
-        let given = names.iter().find_map(|name| fields.get("resource_opts")?.get(*name)).cloned();
-        let changed = given.is_some_and(|given| {
-            Some(&given) != old["resource_opts"].get(names.first().copied().unwrap_or_default())
-        });
-        if let (true, Some(Value::Object(buffer))) = (changed, fields.get_mut("buffer"))
-            && buffer.get(ours) == old["buffer"].get(ours)
-        {
-            buffer.remove(ours);
-        }
-    }
-}
-
 fn parse(
     value: &Value,
     stored: Option<&LinkConfig>,
@@ -178,7 +159,10 @@ fn parse(
     };
     let mut errors = Vec::new();
     let mut fields = Fields::root(object, &mut errors);
-    let mut link = read_link(&mut fields, context, strictness);
+    let was_off = stored.map_or(strictness == Strictness::Stored, |it| {
+        it.retained == RetainedMode::Off && it.sink.is_none()
+    });
+    let mut link = read_link(&mut fields, context, strictness, was_off);
     if let Some(link) = &mut link {
         // An `http://` URL with a CA file is an error, which must not keep a node from starting.
         let has_default = match strictness {
@@ -215,6 +199,7 @@ fn read_link(
     fields: &mut Fields<'_, '_>,
     context: ParseContext<'_>,
     strictness: Strictness,
+    was_off: bool,
 ) -> Option<LinkConfig> {
     let name = read_name(fields, context, strictness);
     let enable = fields.flag("enable").unwrap_or(true);
@@ -228,7 +213,7 @@ fn read_link(
     let mqtt = MqttOptions::read(fields, protocol, topics.as_ref());
     let sink = Sink::read(fields, protocol, server.as_ref()).map(std::sync::Arc::new);
     let prefixes = Prefixes::read(fields, mqtt.is_some());
-    let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
+    let retained = RetainedMode::read(fields, was_off);
     let [transit, allow_trace] = ["transit", "allow_trace"].map(|it| fields.flag(it) == Some(true));
     let region = fields.object("region", Region::read).unwrap_or_default();
     let compression = fields.word("compression", &Compression::WORDS).unwrap_or_default();
@@ -258,7 +243,7 @@ fn read_link(
         mqtt,
         sink,
         prefixes,
-        syncs_retained,
+        retained,
         transit,
         allow_trace,
         region,

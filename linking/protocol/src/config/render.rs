@@ -48,7 +48,7 @@ impl LinkConfig {
         }
         put(&mut out, "local_prefix", Some(&self.prefixes.local).filter(|it| !it.is_empty()));
         put(&mut out, "remote_prefix", Some(&self.prefixes.remote).filter(|it| !it.is_empty()));
-        put(&mut out, "retained", self.syncs_retained.then_some("sync"));
+        put(&mut out, "retained", self.sink.is_none().then_some(self.retained));
         put(&mut out, "transit", self.transit.then_some(true));
         put(&mut out, "allow_trace", self.allow_trace.then_some(true));
         put(&mut out, "region", Some(&self.region).filter(|it| it.is_set()));

@@ -1,7 +1,7 @@
 //! Applies sink-specific defaults and restrictions to the settings that all links share.
 
 use super::fields::Fields;
-use super::{LinkConfig, Receiver, ReplayRate, ServerName, ValidationError};
+use super::{LinkConfig, Receiver, ReplayRate, RetainedMode, ServerName, ValidationError};
 
 /// Sets the sink-specific defaults, and refuses settings that a sink does not support.
 pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
@@ -10,7 +10,7 @@ pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
         ("topics", !link.topics.is_empty()),
         ("local_prefix", !link.prefixes.local.is_empty()),
         ("remote_prefix", !link.prefixes.remote.is_empty()),
-        ("retained", link.syncs_retained),
+        ("retained", link.retained == RetainedMode::Sync),
         ("transit", link.transit),
         ("allow_trace", link.allow_trace),
         ("inbound", !link.inbound.is_empty()),
@@ -22,6 +22,8 @@ pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
         );
         fields.fail(name, ValidationError::advised("requires_other_protocol", &advice));
     }
+    // A link that becomes a sink still has the default of the other protocols.
+    link.retained = RetainedMode::Off;
     // By default, let a sink send its buffered messages without a rate limit, because waiting for
     // the receiver's responses already paces it.
     if link.buffer.replay_rate == ReplayRate::Measured {

@@ -146,7 +146,8 @@ fn overlapping_topics(link: &LinkConfig) -> Option<ConfigWarning> {
 /// documents that it sends no retained messages.
 fn wildcards_at_aws(link: &LinkConfig) -> Option<ConfigWarning> {
     let is_aws = |host: &str| host.contains(".iot.") && host.contains(".amazonaws.com");
-    let applies = link.syncs_retained && link.server.addresses().iter().any(|it| is_aws(&it.host));
+    let applies =
+        link.syncs_retained() && link.server.addresses().iter().any(|it| is_aws(&it.host));
     let filter = link.topics.iter().find(|it| applies && it.has_wildcard())?;
     let message = format!(
         "AWS IoT Core sends no retained messages for {filter}, which has a wildcard. List the retained topics in topics by name."

@@ -47,7 +47,7 @@ impl Crossings {
     }
 
     pub fn syncs_retained(&self, link: &str) -> bool {
-        self.links.get(link).is_some_and(|link| link.syncs_retained)
+        self.links.get(link).is_some_and(|link| link.syncs_retained())
     }
 
     /// Returns the disabled links whose settings would let a message on `topic` leave.

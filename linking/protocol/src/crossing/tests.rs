@@ -10,7 +10,7 @@ fn default_cluster_link_leaves_messages_unchanged_and_stores_no_optional_keys() 
     assert!(matches!(leave(&plain, &record(1), None, "us#1"), Ok(Cow::Borrowed(_))));
     let stored = plain.to_json(Reveal::Stored);
     assert!(
-        ["protocol", "send", "mqtt", "local_prefix", "retained", "transit"]
+        ["protocol", "send", "mqtt", "local_prefix", "transit"]
             .iter()
             .all(|it| stored.get(it).is_none())
     );

@@ -84,7 +84,7 @@ impl Session {
     pub fn report(&self, node: &str, sees_echoes: bool) -> Option<(SessionReport, Vec<Reason>)> {
         let State::Up(Connection { remote, announcement, .. }) = &self.state else { return None };
         let mut report = remote.report(node, &self.options, self.subscriptions.count());
-        let mut limitations = remote.limitations(&self.options, self.link.syncs_retained);
+        let mut limitations = remote.limitations(&self.options, self.link.syncs_retained());
         limitations.extend(self.subscriptions.limitations());
         limitations.extend(announcement.as_ref().and_then(Announcement::warning));
         if sees_echoes && remote.variant == Variant::Bridge {

@@ -174,7 +174,8 @@ fn about_any_broker(word: W, clientid: &str) -> String {
         W::RetainedWildcardsIgnored => "Add each retained topic to the link's `topics` by its full name, without wildcards.".to_owned(),
         W::RetainedSyncLimited => "Use a remote that supports MQTT 5, or lower links.resync_interval to compare more often.".to_owned(),
         W::EditNeedsApproval => "If the hub may use these topics, approve them. Otherwise ask its operator to take the edit back.".to_owned(),
-        W::RetainedNotSynced => "Live messages cross as usual. If both sides should have the same retained messages, set retained = sync; otherwise no action is needed.".to_owned(),
+        W::RetainedFetchFailed => "The status message names the cause. If the remote refuses, set retained = follow on its half of a cluster link, or allow an MQTT link's user to subscribe to the filter.".to_owned(),
+        W::RetainedNotSynced => "Live messages cross as usual. If subscribers should get the remote's retained messages, set retained = follow, or retained = sync if the remote is another broker; otherwise no action is needed.".to_owned(),
         word => about_sinks(word).to_owned(),
     }
 }

@@ -104,6 +104,7 @@ words! {
     RetainedSyncIncomplete = "retained_sync_incomplete", "The remote has left out some of its retained messages, so values may be missing here.";
     RetainedWildcardsIgnored = "retained_wildcards_ignored", "The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.";
     RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages are updated only by the periodic comparison.";
+    RetainedFetchFailed = "retained_fetch_failed", "Retained messages could not be fetched from the remote, so new subscribers get the last known ones.";
     RetainedNotSynced = "retained_not_synced", "Retained messages in this cluster match the link's topics, but the link does not sync retained messages.";
     EditNeedsApproval = "edit_needs_approval", "The hub asks for topics beyond this site's ceiling. That direction keeps its former filters until you approve.";
     RegionUnsupported = "region_unsupported", "The remote does not support regions, so this is a plain link.";

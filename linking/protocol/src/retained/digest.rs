@@ -17,10 +17,10 @@ pub use search::{Search, Unusable};
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::codec::{decode, encode};
 use index::{Index, PARTS, Range};
 
 /// CONNACK user property with which a remote offers to answer digest queries.
@@ -34,8 +34,6 @@ pub const ANSWER_TOPIC: &str = "$LINK/digest";
 const LISTED_MAX: usize = 16;
 /// An answer ends at this size. The reader asks again about the remaining ranges.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
-/// Bounds the memory that decoding a query or an answer may claim.
-const DECODED_BYTES_MAX: usize = 16 << 20;
 /// The CRC-32 of every payload that ends with its own CRC-32, as many binary frames do.
 const CRC_RESIDUE: u32 = 0x2144_df1c;
 
@@ -130,14 +128,4 @@ impl Query {
         }
         encode(&Answer { values, ranges })
     }
-}
-
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, bincode::config::standard())
-        .expect("numbers, texts and lists can be encoded")
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let config = bincode::config::standard().with_limit::<DECODED_BYTES_MAX>();
-    bincode::serde::decode_from_slice(bytes, config).ok().map(|(value, _)| value)
 }

@@ -31,7 +31,7 @@ impl Worker {
         let homes = self.homes.running();
         // After a lapse, the store may still have to catch up.
         if !self.cx.dating.of_input(now).is_backdated {
-            self.homes.iter_mut().for_each(|it| it.cx.replayer.expire(now));
+            self.homes.iter_mut().for_each(|it| it.expire_replays(now));
         }
         for home in &homes {
             self.homes.get_mut(*home).into_iter().for_each(|it| it.correct_in_time(&mut self.cx));

@@ -58,6 +58,13 @@ pub(crate) fn measure(cx: &mut SlotCx<'_>, read_bytes: &mut u64) -> Option<Backl
     Some(Backlog { holder, size, memory_bytes: session.queue_memory_bytes(), age, end })
 }
 
+/// How long the first unsent message has waited, which is forever until its date is read.
+pub(super) fn wait_of_queue(cx: &mut SlotCx<'_>) -> Option<Duration> {
+    let first = cx.slot.session.waiting(QueuePart::Queued, None, 1).pop()?;
+    let date = date_of_queue(cx, first, &mut { READ_BYTES });
+    Some(date.map_or(Duration::MAX, |it| cx.worker.now.saturating_duration_since(it.since)))
+}
+
 /// The date of the `first` queued message, as far as it is known.
 fn date_of_queue(
     cx: &mut SlotCx<'_>,

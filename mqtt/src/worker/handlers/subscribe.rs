@@ -3,17 +3,18 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::future::OptionFuture;
 use smallvec::SmallVec;
 use spanmq_reason_code::ReasonCode;
 use spanmq_session::SubscriptionOptions;
 use spanmq_state::command::SubscriptionChange;
 use spanmq_topic::Subscription;
 use spanmq_trace::{Cause, Kind, Step};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
-use super::{answers, denials, digest, directory, filters, screening, trace, unsubscribe};
+use super::{answers, denials, directory, filters, link_queries, screening, trace, unsubscribe};
 use crate::codec::{Subscribe, Version};
-use crate::ports::{Action, NO_MAJORITY, Outcome, stored_form};
+use crate::ports::{Action, Fetch, NO_MAJORITY, Outcome, stored_form};
 use crate::routing::visibility::RouteOutcome;
 use crate::worker::close_reason::Close;
 use crate::worker::context::SlotCx;
@@ -21,8 +22,8 @@ use crate::worker::route_waits::{PendingSuback, Requester};
 
 pub(crate) fn on_subscribe(cx: &mut SlotCx<'_>, packet: &Subscribe) -> Result<(), Close> {
     let Some(connection) = cx.slot.conn.as_ref().map(|it| it.number) else { return Ok(()) };
-    if packet.digest_query.is_some() {
-        digest::on_digest_query(cx, connection, packet);
+    if let Some(query) = packet.query.clone() {
+        link_queries::on_query(cx, connection, packet, query);
         return Ok(());
     }
     subscribe(cx, connection, Requester::Client(packet.id), &packet.filters)
@@ -202,31 +203,51 @@ pub(super) fn queue_replay(
     replays.add(&context, number, (filter.filter(), options), is_new, local);
 }
 
-/// Sends the SUBACK once the links that cover its filters have announced them to their remotes.
+/// Sends the SUBACK once the links that cover its filters have announced them to their remotes, and have
+/// fetched their retained messages.
 fn await_links(cx: &mut SlotCx<'_>, mut pending: PendingSuback, outcome: RouteOutcome) {
     if outcome == RouteOutcome::Failed {
-        return send_suback(cx, pending, outcome);
+        return send_suback(cx, pending, outcome, None);
     }
     pending.added.drain(..).for_each(|(_, filter)| cx.home.tentative.grant(&(cx.key, filter)));
     let session = (!cx.slot.transient).then_some(&*cx.slot.client.client_id);
     let announced = cx.worker.shared.ports.link_out.announced(session, &pending.granted);
-    let (Some(announced), Some(conn)) = (announced, cx.slot.conn_numbered(pending.connection))
-    else {
-        return send_suback(cx, pending, outcome);
+    let fetch = start_fetch(cx, session, pending.number);
+    let conn = cx.slot.conn_numbered(pending.connection);
+    let Some(conn) = conn.filter(|_| announced.is_some() || fetch.is_some()) else {
+        return send_suback(cx, pending, outcome, fetch.map(|it| it.pending));
     };
     conn.subacks_pending += pending.codes.len();
     let (later, metrics) = (cx.later(), cx.worker.shared.metrics.clone());
     tokio::task::spawn_local(async move {
-        metrics.subscribes_unannounced.add((!announced.await).into());
+        let (awaited, fetching) = fetch.map(|it| (it.awaited, it.pending)).unzip();
+        let [announced, awaited] = [announced, awaited].map(OptionFuture::from);
+        let (announced, fetched) = tokio::join!(announced, awaited);
+        metrics.subscribes_unannounced.add((announced == Some(false)).into());
+        metrics.subscribes_unfetched.add((fetched == Some(false)).into());
         later.run_even_if_ended(move |cx| {
             let Some(cx) = cx else { return pending.end_without_slot(outcome) };
             end_wait(cx, &pending);
-            send_suback(cx, pending, outcome);
+            send_suback(cx, pending, outcome, fetching);
         });
     });
 }
 
-fn send_suback(cx: &mut SlotCx<'_>, mut pending: PendingSuback, outcome: RouteOutcome) {
+/// Asks the links for the retained messages that the SUBSCRIBE with this `number` replays. Another
+/// cluster's retained sync compares only what is here.
+fn start_fetch(cx: &SlotCx<'_>, session: Option<&str>, number: u64) -> Option<Fetch> {
+    let ports = &cx.worker.shared.ports;
+    let replays =
+        cx.slot.replays.as_ref().filter(|_| !ports.link_in.is_link(&cx.slot.client.client_id))?;
+    ports.link_out.fetch(session, &mut replays.filters(number))
+}
+
+fn send_suback(
+    cx: &mut SlotCx<'_>,
+    mut pending: PendingSuback,
+    outcome: RouteOutcome,
+    fetching: Option<mpsc::Receiver<()>>,
+) {
     let is_lost = outcome == RouteOutcome::Failed && roll_back(cx, &mut pending);
     match pending.requester {
         Requester::Operator(reply) => drop(reply.send(pending.codes)),
@@ -244,7 +265,7 @@ fn send_suback(cx: &mut SlotCx<'_>, mut pending: PendingSuback, outcome: RouteOu
     }
     let now = (cx.worker.now, cx.worker.read_clock());
     if let Some(replays) = cx.slot.replays.as_deref_mut() {
-        cx.home.replayer.release(now, (cx.key, replays), pending.number);
+        cx.home.replayer.release(now, (cx.key, replays), pending.number, fetching);
         cx.mark_dirty();
     }
 }

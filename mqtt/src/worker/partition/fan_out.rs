@@ -216,6 +216,14 @@ impl Partition {
         }
     }
 
+    /// See `Replayer::expire`.
+    pub(crate) fn expire_replays(&mut self, now: spanmq_clock::Instant) {
+        self.cx.replayer.expire(now, |key, filter| {
+            let subscription = Subscription::Plain(filter.clone());
+            self.slots.get(key).is_some_and(|it| it.session.subscription(&subscription).is_some())
+        });
+    }
+
     /// Sends the corrections that are due.
     pub(crate) fn correct_in_time(&mut self, worker: &mut WorkerCx) {
         #[cfg(feature = "testing")]

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use spanmq_clock::Instant;
 use spanmq_session::{Message, Session};
 use spanmq_state::{Millis, Stamp, Timing};
-use spanmq_topic::{Charset, TopicName};
+use spanmq_topic::{Charset, TopicFilter, TopicName};
+use tokio::sync::mpsc;
 
 use self::corrections::Quota;
 use self::order::RecentValues;
@@ -51,15 +52,21 @@ impl Replayer {
     }
 
     /// Starts the replays of the SUBSCRIBE with this sequence number, whose SUBACK is sent at `now`.
+    /// While `fetching` is open, its retained messages may still come from a remote.
     pub(super) fn release(
         &mut self,
         (now, granted_ms): (Instant, Millis),
         (key, replays): (SlotKey, &mut Replays),
         subscribe: u64,
+        fetching: Option<mpsc::Receiver<()>>,
     ) {
+        // Ask before the store is read, so that a fetch that ends in between is covered by either.
+        let fetching = fetching.filter(|it| !it.is_closed()).map(Arc::new);
         let applied = self.source.watch_writes(granted_ms);
-        for (filter, since) in replays.release(subscribe) {
-            self.young.add(now, Young { key, filter, since, granted_ms, applied });
+        for (filter, since) in replays.release(subscribe, applied) {
+            let young = Young { key, filter, since, granted_ms, applied };
+            fetching.iter().for_each(|it| self.young.owe(young.clone(), it.clone()));
+            self.young.add(now, young);
         }
     }
 
@@ -139,9 +146,9 @@ impl Replayer {
     }
 
     /// Forgets the deliveries and subscriptions with which the store has caught up.
-    pub(super) fn expire(&mut self, now: Instant) {
+    pub(super) fn expire(&mut self, now: Instant, exists: impl Fn(SlotKey, &TopicFilter) -> bool) {
         self.recent.expire(now);
-        self.young.expire(now);
+        self.young.expire(now, exists);
     }
 
     /// Bundles the time, session and retained-message state that a session's [`Replays`] read.

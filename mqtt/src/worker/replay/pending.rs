@@ -1,5 +1,6 @@
 //! One session's pending replays, and the choice of the next retained message to send to it.
 
+mod live;
 mod missed;
 mod resume;
 mod stored;
@@ -7,13 +8,12 @@ mod stored;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
-use spanmq_hash::{HashMap, HashSet};
+use spanmq_hash::HashMap;
 use spanmq_session::{MatchedOptions, Message, Session, SubscriptionOptions};
-use spanmq_state::Payload;
+use spanmq_state::{Payload, Revision};
 use spanmq_topic::{Charset, Subscription, TopicFilter, TopicName};
 
 pub(crate) use self::missed::deletion;
@@ -23,9 +23,6 @@ use crate::ports::{Retained, RetainedSource};
 
 /// Number of retained messages read from the replicated state at a time.
 const PORTION: usize = 256;
-/// How long the delivery of a live message may wait for the lock on the retained store, in order to
-/// send the topic's retained message first.
-const LOCK_WAIT: Duration = Duration::from_millis(5);
 /// Limit on the work per message: the maximum number of a session's replays or subscriptions whose
 /// filters are matched against the message's topic.
 const COMPARED_MAX: usize = 64;
@@ -108,8 +105,9 @@ struct Replay {
     /// The cursor of the next page of retained messages, or `None` after the last page.
     cursor: Option<usize>,
     /// Topics whose retained message was sent out of turn, so that it precedes a live message on
-    /// the same topic, or was queued live while the client was offline. The replay skips them.
-    early: HashSet<Arc<str>>,
+    /// the same topic, or was queued live while the client was offline. The replay skips them, unless
+    /// their value was fetched from a remote after this revision.
+    early: HashMap<Arc<str>, Revision>,
     restarts_left: u8,
 }
 
@@ -125,11 +123,13 @@ struct Terms {
     is_new: bool,
     /// Whether the replay is for one topic, whose write the subscription may have missed.
     is_missed: bool,
+    /// The revision at the SUBACK. A value that is fetched after it also counts as missed.
+    applied: Revision,
 }
 
 impl Replay {
     fn new(subscribe: u64, filter: TopicFilter, terms: Terms) -> Self {
-        let (waiting, early, restarts_left) = (BTreeMap::new(), HashSet::default(), RESTARTS_MAX);
+        let (waiting, early, restarts_left) = (BTreeMap::new(), HashMap::default(), RESTARTS_MAX);
         Self {
             subscribe,
             is_due: false,
@@ -141,6 +141,11 @@ impl Replay {
             early,
             restarts_left,
         }
+    }
+
+    /// Makes the replay skip `topic`. Returns whether that adds an entry to `early`.
+    fn skip(&mut self, topic: &TopicName) -> bool {
+        self.early.insert(topic.clone().into(), Revision::MAX).is_none()
     }
 
     /// Returns a disk read for those of the next retained messages to send whose payloads are on
@@ -221,6 +226,7 @@ impl Replays {
             no_local,
             is_new,
             is_missed: false,
+            applied: Revision::MAX,
         };
         let mut replay = Replay::new(subscribe, filter.clone(), terms);
         replay.waiting.extend(local.into_iter().map(|it| (it.topic.clone(), it)));
@@ -273,14 +279,27 @@ impl Replays {
         }
     }
 
+    /// The filters that the SUBSCRIBE with sequence number `subscribe` replays.
+    pub(crate) fn filters(&self, subscribe: u64) -> impl Iterator<Item = &TopicFilter> {
+        let first = self.queue.partition_point(|replay| replay.subscribe < subscribe);
+        self.queue
+            .range(first..)
+            .take_while(move |it| it.subscribe == subscribe)
+            .map(|it| &it.filter)
+    }
+
     /// Allows the replays of the SUBSCRIBE with sequence number `subscribe` to start. Returns their
     /// filters, each with the time of its subscription.
-    pub(super) fn release(&mut self, subscribe: u64) -> impl Iterator<Item = (TopicFilter, Since)> {
+    pub(super) fn release(
+        &mut self,
+        subscribe: u64,
+        applied: Revision,
+    ) -> impl Iterator<Item = (TopicFilter, Since)> {
         let first = self.queue.partition_point(|replay| replay.subscribe < subscribe);
         let own =
             self.queue.range_mut(first..).take_while(move |replay| replay.subscribe == subscribe);
-        own.map(|replay| {
-            replay.is_due = true;
+        own.map(move |replay| {
+            (replay.is_due, replay.terms.applied) = (true, applied);
             (replay.filter.clone(), replay.terms.since)
         })
     }
@@ -351,7 +370,7 @@ impl Replays {
             return Next::Yield;
         }
         if let Some((topic, retained)) = replay.waiting.pop_first() {
-            if !replay.early.contains(&topic) {
+            if replay.early.get(&topic).is_none_or(|sent| *sent < retained.fetched_at) {
                 let terms = replay.terms.clone();
                 return Next::Continue(self.decide(context, &retained, terms, true));
             }
@@ -402,6 +421,8 @@ impl Replays {
             false if message.payload.is_empty() => Verdict::Send,
             _ => recent.judge(context.date_ms(), &message, terms.since, gets_live),
         };
+        let is_also_missed = verdict == Verdict::Send && retained.fetched_at > terms.applied;
+        let verdict = if is_also_missed { Verdict::SendAhead } else { verdict };
         match verdict {
             Verdict::Send => {}
             Verdict::Skip => return Actions::default(),
@@ -424,68 +445,5 @@ impl Replays {
                 (Arc::new(message), terms.options, self.is_doubted.then_some(terms.filter))
             }),
         }
-    }
-
-    /// Keeps a live message in order with the retained messages that are being replayed. Returns
-    /// the actions to perform before the live message is delivered, such as sending its topic's
-    /// retained message. Returns `None` to skip the live message, because the session has a newer
-    /// one already.
-    pub(crate) fn precede(
-        &mut self,
-        context: &Context<'_>,
-        live: &Message,
-        options: &MatchedOptions,
-    ) -> Option<Vec<Actions>> {
-        if options.shared.is_some() {
-            return Some(Vec::new());
-        }
-        let is_acknowledged = live.qos.min(options.qos).is_acknowledged();
-        let ahead = self.ahead.get(&live.topic).filter(|_| live.retain);
-        if ahead.is_some_and(|(ahead, _)| ahead.replaces(live, is_acknowledged)) {
-            return None;
-        }
-        self.postponed.remove(&live.topic);
-        // If the live message is itself retained, do not send the topic's stored retained message
-        // first, because the live one supersedes it (see `RecentValues::judge`).
-        if live.retain {
-            self.supersede(context.session, &live.topic, is_acknowledged);
-            return Some(Vec::new());
-        }
-        let compared = self.queue.len().min(COMPARED_MAX);
-        Some((0..compared).filter_map(|at| self.take_early(context, at, live)).collect())
-    }
-
-    /// Fetches the retained message of a live message's topic, to be sent first, if the replay at
-    /// index `at` has not reached that topic yet. A payload on disk is read on this thread, because
-    /// the live message cannot wait.
-    fn take_early(&mut self, context: &Context<'_>, at: usize, live: &Message) -> Option<Actions> {
-        let has_room = self.early_count < REMEMBERED_MAX;
-        let replay =
-            self.queue.get_mut(at).filter(|it| has_room && it.filter.matches(&live.topic))?;
-        if !replay.early.insert(live.topic.clone().into()) {
-            return None;
-        }
-        self.early_count += 1;
-        let waiting = replay.waiting.remove(live.topic.as_str());
-        let unread = || {
-            let cursor =
-                if replay.stale.contains(live.topic.as_str()) { 0 } else { replay.cursor? };
-            let topic = TopicFilter::new(live.topic.as_str()).ok()?;
-            let until = Instant::now() + LOCK_WAIT;
-            loop {
-                match context.source.page_for(context.session.client_id(), &topic, cursor, 1) {
-                    Some((mut page, _)) => return page.pop(),
-                    None if Instant::now() < until => std::thread::yield_now(),
-                    None => break,
-                }
-            }
-            // The retained store stayed locked. Leave this topic to the normal replay, although its
-            // retained message then arrives after the live message.
-            replay.early.remove(live.topic.as_str());
-            None
-        };
-        let retained = waiting.or_else(unread)?;
-        let terms = replay.terms.clone();
-        Some(self.decide(context, &retained, terms, false))
     }
 }

@@ -1,9 +1,14 @@
 //! Remembers new subscriptions for as long as a retained message that was routed before them can still
-//! be stored. Such a message reaches them neither live nor in their replay.
+//! be stored. Such a message reaches them neither live nor in their replay. The same holds for a value that is
+//! fetched from a remote after their replay has begun, however long that takes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use spanmq_clock::Instant;
 use spanmq_state::{CONCURRENT_MS, Millis, Revision};
 use spanmq_topic::{FilterTable, TopicFilter};
+use tokio::sync::mpsc;
 
 use super::order::{STORING_MAX, Since};
 use crate::ports::StoredWrite;
@@ -36,6 +41,23 @@ struct Generation {
 pub(super) struct YoungSubscriptions {
     generations: [Generation; 2],
     rotated_at: Option<Instant>,
+    /// The subscriptions whose replay has not waited for their fetch, each with that fetch. The last
+    /// writes of a fetch are reported after its end, so an entry stays for one more period without it.
+    owed: BTreeMap<(SlotKey, TopicFilter), (Young, Option<Fetching>)>,
+    /// An index of `owed`, which also has the entries that were replaced since `swept_at`.
+    owed_index: Generation,
+    swept_at: Option<Instant>,
+}
+
+type Fetching = Arc<mpsc::Receiver<()>>;
+
+impl Generation {
+    fn for_each_match(&mut self, topic: &str, mut visit: impl FnMut(&[Young])) {
+        for young in std::mem::take(&mut self.unsorted) {
+            self.table.get_or_insert_with(&young.filter, Vec::new).push(young);
+        }
+        self.table.for_each_match(topic, |all| visit(all));
+    }
 }
 
 impl YoungSubscriptions {
@@ -47,9 +69,25 @@ impl YoungSubscriptions {
         self.generations[0].unsorted.push(young);
     }
 
-    pub(super) fn expire(&mut self, now: Instant) {
-        if self.rotated_at.is_none_or(|at| now.saturating_duration_since(at) >= STORING_MAX) {
+    pub(super) fn owe(&mut self, young: Young, fetching: Fetching) {
+        self.owed_index.unsorted.push(young.clone());
+        self.owed.insert((young.key, young.filter.clone()), (young, Some(fetching)));
+    }
+
+    pub(super) fn expire(&mut self, now: Instant, exists: impl Fn(SlotKey, &TopicFilter) -> bool) {
+        let is_due = |at: Instant| now.saturating_duration_since(at) >= STORING_MAX;
+        if self.rotated_at.is_none_or(is_due) {
             self.rotate(now);
+        }
+        if self.swept_at.is_none_or(is_due) {
+            self.owed.retain(|(key, filter), (_, fetching)| {
+                let was_fetching = fetching.is_some();
+                fetching.take_if(|it| it.is_closed());
+                was_fetching && exists(*key, filter)
+            });
+            let unsorted = self.owed.values().map(|(young, _)| young.clone()).collect();
+            (self.owed_index, self.swept_at) =
+                (Generation { unsorted, ..Generation::default() }, Some(now));
         }
     }
 
@@ -58,20 +96,17 @@ impl YoungSubscriptions {
         self.rotated_at = Some(now);
     }
 
-    /// Calls `found` for each subscription that may have missed `write`.
+    /// Calls `found` for each subscription that may have missed `write`, perhaps more than once.
     pub(super) fn missing(&mut self, write: &StoredWrite, mut found: impl FnMut(&Young)) {
-        let may_have_missed = |it: &&Young| {
-            it.applied < write.revision && write.at_ms <= it.granted_ms + CONCURRENT_MS
-        };
-        for Generation { unsorted, table, .. } in &mut self.generations {
-            for young in std::mem::take(unsorted) {
-                table.get_or_insert_with(&young.filter, Vec::new).push(young);
-            }
-            table.for_each_match(&write.topic, |all| {
+        let owed = write.is_fetched.then_some(&mut self.owed_index);
+        for generation in self.generations.iter_mut().chain(owed) {
+            generation.for_each_match(&write.topic, |all| {
                 // The newest come last, and the older ones cannot have missed what these have not.
                 let recent = all.iter().rev();
-                let recent = recent.take_while(|it| write.at_ms <= it.granted_ms + CONCURRENT_MS);
-                recent.filter(may_have_missed).for_each(&mut found);
+                let recent = recent.take_while(|it| {
+                    write.is_fetched || write.at_ms <= it.granted_ms + CONCURRENT_MS
+                });
+                recent.filter(|it| it.applied < write.revision).for_each(&mut found);
             });
         }
     }

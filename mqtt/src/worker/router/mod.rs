@@ -79,11 +79,16 @@ impl Router {
             worker.shared.metrics.publishes_unmatched.inc();
             return Admission::End(Outcome::NoSubscribers);
         }
-        // Store a remote's retained message only if the link syncs retained messages. Otherwise
-        // updates would stop arriving without subscribers, and the stored value would become stale.
-        let should_store = || message.origin.link().is_none_or(|link| links.syncs_retained(link));
-        if message.retain && should_store() && worker.shared.config.rules.retainer.keeps {
-            self.keep_retained(worker, homes, (message, epoch), source, ticket);
+        if message.retain
+            && let Some(is_awaited) = retained::storing(&worker.shared, message)
+        {
+            self.keep_retained(
+                worker,
+                homes,
+                (message, epoch),
+                source,
+                ticket.filter(|_| is_awaited),
+            );
             if message.payload.is_empty() && worker.shared.config.rules.retainer.hides_clearing {
                 trace::message(message, Kind::NotSent, Some(Cause::ClearHidden));
                 return Admission::End(Outcome::NoSubscribers);
@@ -143,7 +148,10 @@ impl Router {
             met = met.max(cx.send_to_home((*home, None), message, source, ticket));
         }
         let links = &*worker.shared.ports.link_out;
-        links.choose(&message.topic, &mut *worker.routes, &mut targets.links);
+        if message.retain {
+            targets.widen_for_retained();
+        }
+        links.choose(message, &mut *worker.routes, &mut targets.links);
         if spanmq_trace::is_on() {
             trace::skipped_links(message, (links, &targets.links), may_forward(message, links));
         }
@@ -158,8 +166,8 @@ impl Router {
         Ok(met)
     }
 
-    /// Proposes the message through Raft as its topic's retained message. The publisher's
-    /// acknowledgement also waits for this write.
+    /// Proposes the message through Raft as its topic's retained message. The `ticket`
+    /// also waits for this write.
     fn keep_retained(
         &self,
         worker: &mut WorkerCx,
@@ -187,7 +195,8 @@ impl Router {
                     worker.proposed.charge(key, homes.slot_mut(key)?, message.weight())
                 });
                 let (id, is_local) = (message.id, message.origin.link().is_none());
-                let may_defer = ticket.is_none() && stamp.1 == Timing::Prompt && !id.is_will();
+                let is_in_time = matches!(stamp.1, Timing::Prompt | Timing::Remote);
+                let may_defer = ticket.is_none() && is_in_time && !id.is_will();
                 let is_deletion = message.payload.is_empty();
                 let waiter = CommandWaiter::Retained {
                     ticket,

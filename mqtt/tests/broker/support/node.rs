@@ -293,6 +293,7 @@ impl RetainedSource for RetainedHere {
         }
         let (page, next) = self.0.inner.lock().0.retained().page(filter, cursor, limit);
         let page = page.into_iter().map(|(topic, retained)| Retained {
+            fetched_at: retained.fetched_at(),
             topic: topic.as_str().into(),
             message: retained.message.clone(),
             expiry_at_ms: retained.expiry_at_ms,

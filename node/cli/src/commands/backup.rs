@@ -2,6 +2,7 @@
 
 mod batches;
 pub(crate) mod file;
+mod messages;
 mod revocations;
 mod sessions;
 
@@ -20,8 +21,9 @@ use crate::terminal::progress::Progress;
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items, table};
 use batches::batches_by_size;
-use file::{Backup, VERSION, Writer};
-use revocations::{IMPORT, Revocations, Step, link_label, record_label};
+use file::{Backup, Writer};
+use messages::Messages;
+use revocations::{Revocations, Step, link_label, record_label};
 use sessions::{Owners, Sessions};
 
 /// Writes the replicated state of a cluster to a file: links with their certificates, users, API keys,
@@ -61,7 +63,8 @@ pub(crate) struct BackupArgs {
 /// messages that arrive until their clients return and subscribe again.
 ///
 /// What the cluster has revoked stays revoked, and is listed as `keep`: a deleted user, API key or
-/// site, a changed password, a right that was taken, and a lifted ban.
+/// site, a changed password, a right that was taken, and a lifted ban. A topic keeps a retained value or
+/// deletion that is later than the backup's.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -76,6 +79,9 @@ pub(crate) struct RestoreArgs {
     /// Also bring back deleted users, keys and sites, old passwords, former rights and lifted bans
     #[arg(long)]
     pub undo_revocations: bool,
+    /// Also bring back retained messages that were replaced or deleted after the backup
+    #[arg(long)]
+    pub overwrite_retained: bool,
     /// Restore no sessions, for example in a standby cluster, where they would queue messages for nobody
     #[arg(long)]
     pub no_sessions: bool,
@@ -147,34 +153,33 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
         revocations.look_up(&client, &records)?;
     }
     let mut steps = plan(&document, &present);
-    if backup.messages > 0 {
-        steps.push(("replace", format!("{} retained messages", backup.messages)));
-    }
+    let mut messages = Messages::new(&client, &backup, args.overwrite_retained);
     revocations.remove_kept(&mut document);
     let mut sessions = Sessions::new(&client, &backup, args.no_sessions, args.undo_revocations);
     if args.dry_run {
         sessions.preview()?;
-        steps.extend(sessions.steps());
+        messages.preview()?;
+        steps.extend(messages.steps().chain(sessions.steps()));
         return Ok(show(&steps, &revocations, args.remote.output));
     }
     let is_replaced = |step: &&Step| matches!(revocations.action(step).0, "replace" | "undo");
-    let replaced = steps.iter().filter(is_replaced).count();
-    let question = format!("Replace existing items ({replaced} of {})?", steps.len());
+    let planned = Vec::from_iter(steps.iter().cloned().chain(messages.steps()));
+    let replaced = planned.iter().filter(is_replaced).count();
+    let question = format!("Replace existing items ({replaced} of {})?", planned.len());
     confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
     let web = restore_in_order(
         &client,
         (&document, &present),
         &mut revocations,
-        &mut sessions,
+        (&mut sessions, &mut messages),
         &mut progress,
     )?;
-    steps.extend(sessions.steps());
-    let refused = restore_messages(&client, &backup, &mut progress)?;
+    steps.extend(messages.steps().chain(sessions.steps()));
     restore_web_users(&client, &target, web, &mut revocations)?;
     drop(progress);
     let printed = show(&steps, &revocations, args.remote.output);
-    if let Some(failure) = refused {
+    if let Some(failure) = messages.refused {
         return Err(failure.while_doing("restored everything except some retained messages"));
     }
     let links = args.remote.command(&["link", "ls"]);
@@ -182,12 +187,12 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     Ok(printed)
 }
 
-/// Restores rules, sessions, links and logins. Returns the web UI users, which must be restored last.
+/// Restores rules, sessions, retained messages, links and logins. Returns the web UI users, which must be restored last.
 fn restore_in_order<'a>(
     client: &Client,
     (document, present): (&'a Value, &Value),
     revocations: &mut Revocations,
-    sessions: &mut Sessions<'_>,
+    (sessions, messages): (&mut Sessions<'_>, &mut Messages<'_>),
     progress: &mut Progress,
 ) -> Result<Vec<&'a Value>, Failure> {
     let (web, others) = changed_records(document, present);
@@ -204,6 +209,8 @@ fn restore_in_order<'a>(
     import(rules, progress)?;
     // Links and logins let buffered messages in, so their subscribers must be there first.
     sessions.restore(Owners::Clients, progress)?;
+    // A remote that finds a value missing here deletes its copy.
+    messages.restore(progress)?;
     // Restore the links that copy logins after the records. Otherwise a copy could take the place
     // of a local record, and a source could send an incomplete set.
     let (late, early): (Vec<_>, Vec<_>) =
@@ -214,28 +221,6 @@ fn restore_in_order<'a>(
     sessions.restore(Owners::Sites, progress)?;
     restore_links(client, &late, document, present, progress)?;
     Ok(web)
-}
-
-/// Restores the retained messages, and goes on if the cluster's limits refuse some. Returns the first
-/// such refusal.
-fn restore_messages(
-    client: &Client,
-    backup: &Backup,
-    progress: &mut Progress,
-) -> Result<Option<Failure>, Failure> {
-    let (mut done, mut refused) = (0, None);
-    for part in backup.parts()? {
-        let part = part?;
-        for some in batches_by_size(items(&part["retained"])) {
-            match client.post(IMPORT, &json!({ "version": VERSION, "retained": some })).map(drop) {
-                Err(failure) if failure.is_over_limit() => refused = refused.or(Some(failure)),
-                other => other?,
-            }
-            done += some.len();
-            progress.update(|| format!("{done} of {} retained messages", backup.messages));
-        }
-    }
-    Ok(refused)
 }
 
 /// Restores the user of this login last, because that ends the login.
@@ -341,6 +326,10 @@ fn restore_links(
         }
         progress.update(|| format!("link {name}"));
         let mut body = link.clone();
+        // A link was stored without this setting while `off` was its default.
+        if body["retained"].is_null() {
+            body["retained"] = json!("off");
+        }
         for filter in remove_ignored_topics(&mut body) {
             let what = "is left out of its topics, because topics that begin with $ do not arrive";
             out::warning(None, format!("link {}: {filter:?} {what}", cell(&link["name"])));

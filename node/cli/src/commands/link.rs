@@ -138,8 +138,9 @@ pub(crate) struct Settings {
     /// Prefix of the link's topics at the remote
     #[arg(long, value_name = "PREFIX")]
     pub remote_prefix: Option<String>,
-    /// `sync` keeps the retained messages that match --topic in sync with the remote
-    #[arg(long, value_name = "MODE", value_parser = ["off", "sync"])]
+    /// `follow` fetches a SpanMQ remote's retained messages for each new subscriber, and is the default;
+    /// `sync` keeps all that match --topic, from any remote
+    #[arg(long, value_name = "MODE", value_parser = ["off", "follow", "sync"])]
     pub retained: Option<String>,
     /// Whether messages received over this link may be forwarded over other links
     #[arg(long, value_name = "BOOL")]

@@ -15,12 +15,16 @@ struct Metered {
 
 pub(super) fn of(linking: &Linking, client: &Client) -> Option<Box<dyn LinkMeter>> {
     base_of(&client.client_id)?;
-    let meter = linking.meter_of(&ClientIdentity {
+    let meter = linking.meter_of(&identity(client))?;
+    Some(Box::new(Metered { meter, is_reader: client.client_id.ends_with(READER_SUFFIX) }))
+}
+
+pub(super) fn identity(client: &Client) -> ClientIdentity {
+    ClientIdentity {
         client_id: client.client_id.to_string(),
         username: client.verified_username().map(ToString::to_string),
         cert_cn: client.cert_cn.as_deref().map(str::to_owned),
-    })?;
-    Some(Box::new(Metered { meter, is_reader: client.client_id.ends_with(READER_SUFFIX) }))
+    }
 }
 
 impl LinkMeter for Metered {

@@ -83,17 +83,22 @@ impl LinkPolicy {
 
     pub(crate) fn choose(
         &self,
-        topic: &TopicName,
+        message: &Message,
         routes: &mut dyn RoutesReader,
         links: &mut Vec<Arc<str>>,
     ) {
+        let topic = &message.topic;
         if !self.has_crossings.load(Ordering::Acquire) && may_cross(topic, Direction::Out) {
             return;
         }
         let mut there = Targets::default();
         self.crossings.load().choose(topic, links, |link, topic| {
-            TopicName::new(topic).is_ok_and(|topic| routes.targets(&topic, &mut there))
-                && there.links.iter().any(|wanting| **wanting == *link)
+            let is_known =
+                TopicName::new(topic).is_ok_and(|topic| routes.targets(&topic, &mut there));
+            if message.retain {
+                there.widen_for_retained();
+            }
+            is_known && there.links.iter().any(|wanting| **wanting == *link)
         });
     }
 
@@ -125,7 +130,8 @@ pub(crate) fn date_property(message: &Message) -> Option<UserProperty> {
 /// each with its write time. Deletions and expired wills appear as empty messages.
 ///
 /// An expired will that the link itself has published is left out. This cluster may keep messages
-/// for less time than their origin, which must not lose them for that.
+/// for less time than their origin, which must not lose them for that. Nor must it because a fetch has
+/// removed a copy.
 pub(crate) fn dated_page(
     state: &State,
     link_id: &str,
@@ -135,12 +141,17 @@ pub(crate) fn dated_page(
 ) -> RetainedPage {
     let (now_ms, of_link) = (spanmq_clock::expiry_clock_ms(), Stamp::new(0, None, link_id, &[]));
     let deletion = |topic: Arc<str>, stamp: Stamp| {
-        if !stamp.is_deletion() && stamp.is_same_client(&of_link) {
+        if stamp.is_fetched() || !stamp.is_deletion() && stamp.is_same_client(&of_link) {
             return None;
         }
         let empty = records::answer(&topic, Default::default(), Default::default(), "")?;
         let empty = Message { retain: true, properties: Properties::default().into(), ..empty };
-        Some(Retained { topic, message: dated(empty, stamp)?.into(), expiry_at_ms: None })
+        Some(Retained {
+            topic,
+            message: dated(empty, stamp)?.into(),
+            expiry_at_ms: None,
+            fetched_at: 0,
+        })
     };
     let (page, next) = state.retained().page_until(filter, cursor, is_full);
     let written = page.into_iter().filter_map(|(topic, stored)| {
@@ -155,7 +166,7 @@ pub(crate) fn dated_page(
             // undecodable and skips.
             message.and_then(|message| dated(message, stored.stamp)).unwrap_or_default()
         });
-        Some(Retained { topic: topic.into(), message, expiry_at_ms })
+        Some(Retained { topic: topic.into(), message, expiry_at_ms, fetched_at: 0 })
     });
     let prefix = filter.split(['+', '#']).next().unwrap_or_default().trim_end_matches('/');
     let deleted = state.retained().deleted(prefix).take_while(|_| cursor == 0);

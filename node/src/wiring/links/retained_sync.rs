@@ -1,4 +1,4 @@
-//! Answers the digest queries of other clusters, and decides on the initial values of sites.
+//! Answers the queries of other clusters about retained messages, and decides on the initial values of sites.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,17 +7,20 @@ use spanmq_clock::Instant;
 use spanmq_link_protocol::crossing::Trail;
 use spanmq_link_protocol::retained::digest::Query;
 use spanmq_link_protocol::retained::initial::AtHub;
-use spanmq_linking::digest_entries;
+use spanmq_linking::{Asker, digest_entries};
 use spanmq_mqtt::expiry_clock_ms;
-use spanmq_mqtt::ports::{BoxFuture, DigestQuery};
+use spanmq_mqtt::ports::{BoxFuture, DigestQuery, FetchQuery};
 use spanmq_raft::RaftNode;
 use spanmq_session::Message;
 use spanmq_session::codec::decode_message;
 use spanmq_state::RetainedMessage;
 use tokio::sync::Semaphore;
 
+use super::LinkingSlot;
+
 /// Maximum number of waiting queries. The reader of a further one downloads the values instead.
 const QUERIES_MAX: usize = 1_024;
+const START_PERIOD: Duration = Duration::from_millis(20);
 
 pub(super) struct RetainedSync {
     raft: RaftNode,
@@ -65,6 +68,27 @@ impl RetainedSync {
             }
         };
         at_hub.wants(trail.and_then(|trail| trail.written_ms))
+    }
+}
+
+/// Waits for the links if the node has only just started, because the asker waits for any answer.
+pub(super) async fn answer_fetch(linking: LinkingSlot, query: FetchQuery) -> Option<Vec<u8>> {
+    let FetchQuery { client, connection, text, filters, is_cluster_link, unsent_since_ms } = query;
+    let asker = match is_cluster_link {
+        true => Asker::ClusterLink { connection },
+        false => Asker::Client { unsent_since_ms },
+    };
+    let query = spanmq_linking::FetchQuery {
+        client: super::meter::identity(&client),
+        asker,
+        text,
+        filters,
+    };
+    loop {
+        match linking.get() {
+            Some(linking) => return linking.clone().answer_fetch(query).await,
+            None => tokio::time::sleep(START_PERIOD).await,
+        }
     }
 }
 

@@ -5,7 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::changes::Wanted;
 use crate::slots::SlotSet;
+
+/// The beginning of the IDs of routes that ask only for retained messages.
+const RETAINED_ONLY: &str = "$r/";
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Ids {
@@ -27,6 +31,16 @@ impl Ids {
             Self::One(_, slots) => slots.is_empty(),
             Self::Many(all) => all.is_empty(),
         }
+    }
+
+    pub(crate) fn wanted(&self) -> Option<Wanted> {
+        let is_narrow = |id: &Arc<str>| id.starts_with(RETAINED_ONLY);
+        let is_narrow = match self {
+            Self::One(id, _) => id.as_ref().is_some_and(is_narrow),
+            // The IDs with one beginning are neighbours.
+            Self::Many(all) => all.keys().take(1).chain(all.keys().next_back()).all(is_narrow),
+        };
+        (!self.is_empty()).then_some(if is_narrow { Wanted::Retained } else { Wanted::All })
     }
 
     pub(crate) fn contains(&self, filter: &Arc<str>, id: &Arc<str>) -> bool {

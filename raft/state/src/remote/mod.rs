@@ -262,9 +262,9 @@ impl Remotes {
             actor.stale_routes -= u64::from(edited.removed[1]);
             added += u32::from(edited.entry > 0);
             removed += u32::from(edited.entry < 0);
-            if let Some((filter, present)) = filter_change {
+            if let Some((filter, wanted)) = filter_change {
                 let slot = known.view_slot;
-                changes.view.push(ViewOp::Learnt { filter, slot, present });
+                changes.view.push(ViewOp::Learnt { filter, slot, wanted });
             }
         }
         known.actors.insert(name.clone(), actor);
@@ -362,7 +362,7 @@ impl Remotes {
         let Some(known) = self.peers.remove(peer) else { return RemoteReply::Unknown };
         self.digests.remove(peer);
         let slot = known.view_slot;
-        push(slot, known.filters().map(|filter| (filter.clone(), false)).collect(), changes);
+        push(slot, known.filters().map(|filter| (filter.clone(), None)).collect(), changes);
         changes.view.push(ViewOp::LinkGone { slot });
         changes.events.push(Event::Remote { peer: peer.clone() });
         done(0, known.routes(), 0)
@@ -405,10 +405,10 @@ fn start_incarnation(peer: &mut RemoteCluster, name: &Arc<str>, incarnation: Inc
 }
 
 fn push(slot: u16, filter_changes: Vec<FilterChange>, changes: &mut Changes) {
-    changes.view.extend(filter_changes.into_iter().map(|(filter, present)| ViewOp::Learnt {
+    changes.view.extend(filter_changes.into_iter().map(|(filter, wanted)| ViewOp::Learnt {
         filter,
         slot,
-        present,
+        wanted,
     }));
 }
 

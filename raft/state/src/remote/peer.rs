@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::changes::Wanted;
 use crate::cow_map::CowMap;
 use crate::digest::EntryHash;
 use crate::remote::ids::Ids;
@@ -65,8 +66,8 @@ pub struct LearntRoute {
     pub stale: bool,
 }
 
-/// A filter that appeared (true) for this remote or disappeared (false).
-pub(crate) type FilterChange = (Arc<str>, bool);
+/// A filter, and what this remote now wants of it.
+pub(crate) type FilterChange = (Arc<str>, Option<Wanted>);
 
 impl RemoteCluster {
     pub(crate) fn new(view_slot: u16) -> Self {
@@ -143,7 +144,13 @@ impl RemoteCluster {
 
     /// Filters with at least one route, in no order.
     pub fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.shards.iter().flat_map(|shard| shard.filters.iter().map(|(filter, _)| filter))
+        self.wanted().map(|(filter, _)| filter)
+    }
+
+    /// Like [`Self::filters`], each with what its routes ask for.
+    pub fn wanted(&self) -> impl Iterator<Item = (&Arc<str>, Wanted)> {
+        let filters = self.shards.iter().flat_map(|shard| shard.filters.iter());
+        filters.filter_map(|(filter, ids)| Some((filter, ids.wanted()?)))
     }
 
     fn learnt(&self, filter: &Arc<str>, id: &Arc<str>, slots: &SlotSet) -> LearntRoute {
@@ -193,13 +200,16 @@ impl RemoteCluster {
             (None, None) => return (done, None),
             (None, Some(slot)) => {
                 shard.digest = shard.digest.wrapping_add(hash(slot));
-                shard.filters.insert(filter.clone(), Ids::one(filter, id, slot));
+                let ids = Ids::one(filter, id, slot);
+                let wanted = ids.wanted();
+                shard.filters.insert(filter.clone(), ids);
                 self.routes += 1;
                 done = Edited { added: true, ..done };
                 done.entry = 1;
-                return (done, Some((filter.clone(), true)));
+                return (done, Some((filter.clone(), wanted)));
             }
         };
+        let before = ids.wanted();
         let change = ids.change(filter, id, |slots| {
             done.removed = edit.remove.map(|slot| slot.is_some_and(|slot| slots.remove(slot)));
             done.added = edit.add.is_some_and(|slot| slots.insert(slot));
@@ -214,11 +224,11 @@ impl RemoteCluster {
             }
         }
         self.routes = self.routes.wrapping_add_signed(i64::from(change));
-        if !ids.is_empty() {
-            return (done, None);
+        let wanted = ids.wanted();
+        if wanted.is_none() {
+            shard.filters.remove(filter);
         }
-        shard.filters.remove(filter);
-        (done, known.map(|filter| (filter, false)))
+        (done, known.filter(|_| wanted != before).map(|filter| (filter, wanted)))
     }
 
     /// How many new routes these additions would create, not counting duplicates.

@@ -19,7 +19,7 @@ pub struct RetainedRef {
 /// A change to the retained messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetainedCommand {
-    /// Stores a message without a date, whatever the topic has. A restore uses it.
+    /// Stores a message without a date, whatever the topic has, as a restore did up to 0.5.0.
     Set {
         topic: Arc<str>,
         /// The encoded message.
@@ -50,6 +50,19 @@ pub enum RetainedCommand {
     /// Records that the remote of a link has the same payloads as these messages, as if they had been
     /// copied from there.
     Matched { link: Arc<str>, messages: Vec<RetainedRef> },
+    /// Stores or deletes a message that is not published here, because it comes from a backup or was
+    /// fetched from a remote. The proposer has compared it with the topic's last write, and it is
+    /// superseded if there has been another since.
+    Replace {
+        topic: Arc<str>,
+        /// The encoded message; `None` deletes the retained message.
+        message: Option<Opaque>,
+        expiry_at_ms: Option<Millis>,
+        stamp: Stamp,
+        is_will: bool,
+        /// The stamp of that last write.
+        seen: Option<Stamp>,
+    },
 }
 
 /// The result of a [`RetainedCommand`].

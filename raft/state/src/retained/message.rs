@@ -33,6 +33,11 @@ impl RetainedMessage {
         self.ends_ms(shift).is_some_and(|at| at <= now_ms)
     }
 
+    /// The revision of a [fetched](Stamp::is_fetched) copy, and otherwise 0.
+    pub fn fetched_at(&self) -> Revision {
+        if self.stamp.is_fetched() { self.revision } else { 0 }
+    }
+
     pub(crate) fn new(
         topic: &str,
         message: Opaque,

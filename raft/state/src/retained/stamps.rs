@@ -96,6 +96,17 @@ impl Stamp {
         self.link == crc32fast::hash(link.unwrap_or_default().as_bytes())
     }
 
+    /// Whether the value is a copy that no node has routed, so that only a replay delivers it.
+    #[must_use]
+    pub fn is_fetched(&self) -> bool {
+        self.writer.node == 0 && !self.came_over(None)
+    }
+
+    /// The part that a command carries.
+    pub(super) fn identity(self) -> (Millis, [u32; 3]) {
+        (self.at_ms, [self.link, self.client, self.payload])
+    }
+
     /// The date as other clusters must see it. `corrected_ms` is the date plus the steps of this cluster's
     /// clock since, which do not apply to a date from another clock. A `reported_ms` that lay in the future
     /// was clamped to this clock, so the steps can restore it. Only a message keeps it, not a tombstone.

@@ -1,6 +1,9 @@
+use super::command::{RetainedCommand, RetainedReply};
 use super::*;
-use crate::command::FEATURES;
-use crate::old_forms::decoded;
+use crate::changes::{Changes, Event, StoredWrite};
+use crate::command::{FEATURES, Limits};
+use crate::old_forms::{OldRules, decoded};
+use crate::types::Opaque;
 
 const LIMITS: Limits = Limits {
     retained_count_max: 2,
@@ -209,6 +212,7 @@ fn write_of_a_lost_session_replaces_neither_a_value_nor_a_deletion() {
             revision: 2,
             is_contested: true,
             needs_comparison: false,
+            is_fetched: false,
         });
         assert_eq!((changes.events, r.newest_date_ms()), (vec![event], Some(201)));
     }
@@ -280,5 +284,29 @@ fn step_of_the_clock_moves_a_reported_date_no_further_than_it_was_clamped() {
         assert_eq!(dates, [1_000, 1_000, 1_020, 601_000].map(Some));
         apply(&mut r, 2, put_through(1, "valve", payload, (2_000, Timing::Prompt)));
         assert_eq!(shared(&r, None), Some(602_000));
+    }
+}
+
+#[test]
+fn replacement_applies_only_if_the_topic_has_had_no_other_write() {
+    let replace = |seen| RetainedCommand::Replace {
+        topic: "t".into(),
+        message: Some(Opaque::new(vec![1])),
+        expiry_at_ms: None,
+        stamp: Stamp::new(50, Some("eu"), "c", &[1]),
+        is_will: false,
+        seen,
+    };
+    for newer in ["new", ""] {
+        let mut r = Retained::default();
+        apply(&mut r, 1, put("old", 1, 100));
+        let old = r.stamp("t");
+        apply(&mut r, 2, put(newer, 1, 200));
+        for seen in [None, old] {
+            assert_eq!(apply(&mut r, 3, replace(seen)), RetainedReply::Superseded);
+        }
+        let present = r.stamp("t");
+        apply(&mut r, 4, replace(present));
+        assert_eq!(r.get("t").map(|it| (it.stamp.at_ms, it.fetched_at())), Some((50, 4)));
     }
 }

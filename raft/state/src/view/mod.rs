@@ -30,6 +30,8 @@ pub struct Targets {
     pub groups: Vec<Arc<SharedGroup>>,
     /// The links whose remote wants the message, without duplicates.
     pub links: Vec<Arc<str>>,
+    /// The further links whose remote wants it if it is retained.
+    retained_links: Vec<Arc<str>>,
     /// The Raft index up to which the view was updated at the time of the match.
     pub index: u64,
     slots: Vec<u16>,
@@ -42,10 +44,16 @@ impl Targets {
         self.nodes.is_empty() && self.groups.is_empty() && self.links.is_empty()
     }
 
+    /// Adds the links that want only retained messages to [`Self::links`].
+    pub fn widen_for_retained(&mut self) {
+        self.links.append(&mut self.retained_links);
+    }
+
     /// Empties all but `groups`, whose entries the next match may keep.
     fn clear(&mut self) {
         self.nodes.clear();
         self.links.clear();
+        self.retained_links.clear();
         self.slots.clear();
         self.index = 0;
     }
@@ -187,10 +195,10 @@ fn ops_of(state: &State) -> impl Iterator<Item = ViewOp> + '_ {
         let slot = peer.view_slot;
         let matched = state.links().get(name).is_some_and(|link| link.enable);
         let link = ViewOp::Link { slot, name: name.clone(), matched };
-        let learnt = peer.filters().map(move |filter| ViewOp::Learnt {
+        let learnt = peer.wanted().map(move |(filter, wanted)| ViewOp::Learnt {
             filter: filter.clone(),
             slot,
-            present: true,
+            wanted: Some(wanted),
         });
         std::iter::once(link).chain(learnt)
     });

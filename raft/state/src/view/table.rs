@@ -7,10 +7,13 @@ use left_right::Absorb;
 use spanmq_hash::HashMap;
 use spanmq_topic::{FilterTable, LastMatch, TopicFilter};
 
-use crate::changes::ViewOp;
+use crate::changes::{ViewOp, Wanted};
 use crate::route_entry::RouteEntry;
 use crate::slots::SlotSet;
 use crate::view::{Explained, Targets};
+
+/// The bit of a link's number in [`Interest::links`] that says that it wants only retained messages.
+const RETAINED_ONLY: u16 = 1 << 15;
 
 /// The nodes, shared groups and links that want one filter.
 #[derive(Clone, Default)]
@@ -64,7 +67,7 @@ pub(super) struct Table {
 /// validate it.
 pub(super) enum TableOp {
     Route(TopicFilter, Option<Arc<RouteEntry>>),
-    Learnt(TopicFilter, u16, bool),
+    Learnt(TopicFilter, u16, Option<Wanted>),
     Link(u16, Option<(Arc<str>, bool)>),
     Applied(u64),
     /// Replaces the whole table.
@@ -77,8 +80,8 @@ impl TableOp {
     pub(super) fn from_view(op: ViewOp) -> Option<Self> {
         Some(match op {
             ViewOp::Route { filter, entry } => Self::Route(TopicFilter::new(filter).ok()?, entry),
-            ViewOp::Learnt { filter, slot, present } => {
-                Self::Learnt(TopicFilter::new(filter).ok()?, slot, present)
+            ViewOp::Learnt { filter, slot, wanted } => {
+                Self::Learnt(TopicFilter::new(filter).ok()?, slot, wanted)
             }
             ViewOp::Link { slot, name, matched } => Self::Link(slot, Some((name, matched))),
             ViewOp::LinkGone { slot } => Self::Link(slot, None),
@@ -124,20 +127,28 @@ impl Table {
             targets.slots.dedup();
         }
         let matched = |slot: &u16| {
-            let link = self.links.get(usize::from(*slot))?.as_ref()?;
+            let link = self.link(*slot)?;
             link.matched.then(|| link.name.clone())
         };
         if !targets.slots.is_empty() {
-            targets.links.extend(targets.slots.iter().filter_map(matched));
+            let slots = &targets.slots;
+            let (all, retained) = slots.split_at(slots.partition_point(|it| *it < RETAINED_ONLY));
+            targets.links.extend(all.iter().filter_map(matched));
+            let further = retained.iter().filter(|it| !all.contains(&(**it & !RETAINED_ONLY)));
+            targets.retained_links.extend(further.filter_map(matched));
         }
         targets.index = self.index;
+    }
+
+    fn link(&self, slot: u16) -> Option<&LinkSlot> {
+        self.links.get(usize::from(slot & !RETAINED_ONLY))?.as_ref()
     }
 
     pub(super) fn explain(&self, topic: &str) -> Vec<Explained> {
         let mut found = Vec::new();
         self.filters.for_each_match_with_filter(topic, |filter, interest| {
             let links = interest.links.as_slice().iter().filter_map(|slot| {
-                let link = self.links.get(usize::from(*slot))?.as_ref()?;
+                let link = self.link(*slot)?;
                 Some((link.name.clone(), link.matched))
             });
             found.push(Explained {
@@ -170,16 +181,16 @@ impl Table {
             TableOp::Route(filter, entry) => {
                 self.edit(filter, |interest| interest.route = entry.clone());
             }
-            TableOp::Learnt(filter, slot, true) => {
-                self.edit(filter, |interest| {
-                    interest.links.insert(*slot);
-                });
-            }
-            TableOp::Learnt(filter, slot, false) => {
-                self.edit(filter, |interest| {
-                    interest.links.remove(*slot);
-                });
-            }
+            TableOp::Learnt(filter, slot, wanted) => self.edit(filter, |interest| {
+                for (slot, kind) in
+                    [(*slot, Wanted::All), (*slot | RETAINED_ONLY, Wanted::Retained)]
+                {
+                    match *wanted == Some(kind) {
+                        true => interest.links.insert(slot),
+                        false => interest.links.remove(slot),
+                    };
+                }
+            }),
             TableOp::Link(slot, link) => {
                 let at = usize::from(*slot);
                 if self.links.len() <= at {

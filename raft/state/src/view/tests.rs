@@ -200,3 +200,33 @@ fn reused_targets_hold_only_the_groups_of_the_last_topic() {
         assert_eq!(filters(&targets), filters(&rig.targets(topic)), "{topic}");
     }
 }
+
+#[test]
+fn link_whose_routes_are_all_of_retained_sync_wants_only_retained_messages() {
+    let mut rig = Rig::new();
+    rig.link(create("eu"));
+    rig.learn("eu", "other");
+    let mut after = |is_added: bool, filter: &str, id: &str| {
+        let (filter, id) = (filter.into(), id.into());
+        let ops = vec![if is_added {
+            RemoteOp::Add { filter, id }
+        } else {
+            RemoteOp::Delete { filter, id }
+        }];
+        rig.apply(Command::Remote(RemoteCommand::RouteOps {
+            peer: "eu".into(),
+            actor: "a".into(),
+            incarnation: 1,
+            ops,
+        }));
+        let mut targets = rig.targets("t/1");
+        let live = targets.links.len();
+        targets.widen_for_retained();
+        [live, targets.links.len()]
+    };
+    assert_eq!(after(true, "t/#", "$r/t/#"), [0, 1]);
+    for (filter, id) in [("t/#", "t/#"), ("t/#", "$p/s/t/#"), ("t/1", "t/1")] {
+        assert_eq!([after(true, filter, id), after(false, filter, id)], [[1, 1], [0, 1]], "{id}");
+    }
+    assert_eq!(after(false, "t/#", "$r/t/#"), [0, 0]);
+}

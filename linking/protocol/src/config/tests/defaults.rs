@@ -71,7 +71,7 @@ fn dollar_filter_is_refused_unless_the_link_or_the_file_has_it_already() {
     let old = stored(fields.clone());
     assert_eq!(codes(&old), ["reserved_topic"]);
     assert!(old.prefixes.requested_filters(&old.topics, "$app/a").is_empty());
-    assert_eq!(parse_file(&body(fields.clone()), CONTEXT).unwrap(), old);
+    assert_eq!(parse_file_over(&body(fields.clone()), Some(&old), CONTEXT).unwrap(), old);
     assert_eq!(parse_update(&old.to_json(Reveal::Redacted), &old, CONTEXT).unwrap(), old);
     assert!(parse_update(&body(json!({ "topics": ["$new/#"] })), &old, CONTEXT).is_err());
     let mut backup = body(fields);
@@ -128,5 +128,22 @@ fn masked_header_survives_a_change_of_case_and_cannot_be_renamed() {
     assert_eq!(kept["http"]["headers"], json!({ "authorization": "planted" }));
     for name in ["X-Token", "X-Plain"] {
         assert_eq!(renamed(name).unwrap_err()[0].body["reason"], "masked_header");
+    }
+}
+
+#[test]
+fn new_link_follows_retained_messages_and_a_stored_one_keeps_its_setting() {
+    let plain = body(json!({}));
+    let (new, stored) = (created(json!({})), parse_stored(&plain, CONTEXT).unwrap());
+    assert_eq!([new.retained, stored.retained], [RetainedMode::Follow, RetainedMode::Off]);
+    for link in [new, stored] {
+        let all = [
+            parse_stored(&link.to_json(Reveal::Stored), CONTEXT),
+            parse_create(&link.to_json(Reveal::Redacted), CONTEXT),
+            parse_update(&plain, &link, CONTEXT),
+            parse_over(&plain, Some(&link), CONTEXT),
+            parse_file_over(&plain, Some(&link), CONTEXT),
+        ];
+        assert_eq!(all.map(|it| it.unwrap().retained), [link.retained; 5]);
     }
 }

@@ -13,7 +13,7 @@ fn minimal_link_gets_all_default_values() {
         json!({
             "name": "eu-west", "enable": true, "server": "mqtt.eu.example",
             "clientid": "us-east",
-            "topics": ["global/#"],
+            "topics": ["global/#"], "retained": "follow",
             "ssl": { "enable": false, "verify": "verify_peer", "depth": 10,
                      "versions": ["tlsv1.3", "tlsv1.2"], "ciphers": [],
                      "secure_renegotiate": true, "reuse_sessions": false,

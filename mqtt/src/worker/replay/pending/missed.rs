@@ -2,6 +2,7 @@
 
 use spanmq_session::codec::encode_message;
 use spanmq_session::{Message, QoS, SubscriptionOptions};
+use spanmq_state::Revision;
 use spanmq_topic::TopicName;
 
 use super::{COMPARED_MAX, Context, REMEMBERED_MAX, Replay, Replays, Terms};
@@ -25,7 +26,12 @@ impl Replay {
         let (message, mut bytes) = (Message { id: Default::default(), ..message }, Vec::new());
         encode_message(&message, context.now, &mut bytes).ok()?;
         let encoded = bytes::Bytes::from(bytes).into();
-        Some(Retained { topic: message.topic.into(), message: encoded, expiry_at_ms: None })
+        Some(Retained {
+            topic: message.topic.into(),
+            message: encoded,
+            expiry_at_ms: None,
+            fetched_at: 0,
+        })
     }
 }
 
@@ -46,12 +52,20 @@ impl Replays {
         for replay in running.filter(|it| it.is_due && it.filter == young.filter) {
             replay.waiting.remove(topic.as_str());
             if self.early_count < REMEMBERED_MAX && !replay.terms.is_missed {
-                self.early_count += usize::from(replay.early.insert(topic.clone().into()));
+                self.early_count += usize::from(replay.skip(&topic));
             }
         }
         let (since, no_local) = (young.since, options.no_local);
         let (filter, options) = (young.filter.clone(), matched.for_retained());
-        let terms = Terms { filter, options, since, no_local, is_new: false, is_missed: true };
+        let terms = Terms {
+            filter,
+            options,
+            since,
+            no_local,
+            is_new: false,
+            is_missed: true,
+            applied: Revision::MAX,
+        };
         self.postponed.insert(topic, terms);
         !std::mem::replace(&mut self.has_timer, true)
     }

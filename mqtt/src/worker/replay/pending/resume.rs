@@ -5,6 +5,7 @@
 use spanmq_clock::Instant;
 use spanmq_hash::HashSet;
 use spanmq_session::{MatchedOptions, Session};
+use spanmq_state::Revision;
 use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
 use super::{
@@ -83,7 +84,7 @@ impl Replays {
         let queued = self.queue.iter().map(|it| SavedReplay {
             cursor: it.cursor,
             unsent: it.waiting.keys().chain(&it.stale).cloned().collect(),
-            early: it.early.iter().cloned().collect(),
+            early: it.early.keys().cloned().collect(),
             restarts_left: it.restarts_left,
             has_lost: self.has_lost,
             ..start(&it.filter, &it.terms)
@@ -113,11 +114,12 @@ impl Replays {
             no_local,
             is_new: false,
             is_missed: false,
+            applied: Revision::MAX,
         };
         self.has_lost |= saved.has_lost;
         self.queue.push_back(Replay {
             stale: saved.unsent.into_iter().collect(),
-            early: saved.early.into_iter().collect(),
+            early: saved.early.into_iter().map(|topic| (topic, Revision::MAX)).collect(),
             cursor,
             restarts_left,
             ..Replay::new(0, filter, terms)
@@ -149,7 +151,7 @@ impl Replays {
                 && self.early_count < REMEMBERED_MAX
                 && replay.filter.matches(topic)
             {
-                self.early_count += usize::from(replay.early.insert(topic.clone().into()));
+                self.early_count += usize::from(replay.skip(topic));
             }
         }
     }

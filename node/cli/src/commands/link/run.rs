@@ -159,7 +159,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         {
             print_traffic(&report["metrics"]);
         }
-        if remote.output == Format::Table && link["retained"] != "sync" {
+        if remote.output == Format::Table && link["retained"] == "off" {
             warn_of_stale_retained(&client, &args.name);
         }
         return Ok(printed);

@@ -66,7 +66,7 @@ pub(crate) struct InviteArgs {
     /// Prefix of the site's topics at the hub
     #[arg(long, value_name = "TOPIC/")]
     prefix: Option<String>,
-    /// The site keeps copies of the retained messages that it may receive
+    /// The site keeps copies of all retained messages that it may receive, also without subscribers
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     sync_retained: Option<bool>,
     /// The site sends only retained messages and messages that have subscribers at the hub

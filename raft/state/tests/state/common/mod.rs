@@ -265,13 +265,20 @@ fn dated_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Valu
     let timing = prop::sample::select(timings);
     (topic, name(), 0u64..4, 0u64..3, timing, any::<[bool; 2]>()).prop_map(
         |(topic, client, at_ms, epoch, timing, [sets, is_will])| {
-            Command::Retained(RetainedCommand::Put {
-                topic: topic.into(),
-                message: sets.then(|| Opaque::new(vec![9])),
-                expiry_at_ms: None,
-                stamp: spanmq_state::Stamp::new(at_ms * 400, None, client, &[]),
-                writer: Writer { epoch, is_will, node: at_ms as u32 % 2, ..Writer::default() },
-                timing,
+            let (topic, message) = (topic.into(), sets.then(|| Opaque::new(vec![9])));
+            let (stamp, expiry_at_ms) =
+                (spanmq_state::Stamp::new(at_ms * 400, None, client, &[]), None);
+            let writer = Writer { epoch, is_will, node: at_ms as u32 % 2, ..Writer::default() };
+            Command::Retained(match (epoch, timing) {
+                (0, Timing::Remote) => RetainedCommand::Replace {
+                    topic,
+                    message,
+                    expiry_at_ms,
+                    stamp,
+                    is_will,
+                    seen: None,
+                },
+                _ => RetainedCommand::Put { topic, message, expiry_at_ms, stamp, writer, timing },
             })
         },
     )
